@@ -120,7 +120,8 @@ pub fn configure_host(
         if wanted.lacks_link_local(held.iter().map(|held| held.address.ip())) {
             netlink.add_address(link.index, IpAddr::V6(LINK_LOCAL).into())?;
         }
-        let known = netlink.routes()?;
+        let destinations = Vec::from_iter(wanted.routes(link.index).map(|route| route.destination));
+        let known = netlink.routes_to(&|destination| destinations.contains(&destination))?;
         check_route_conflicts(&mut netlink, link.index, wanted, &known)?;
         for route in wanted.routes(link.index).filter(|route| !known.contains(route)) {
             netlink.set_route(&route)?;
@@ -133,8 +134,8 @@ pub fn configure_host(
     })
 }
 
-/// Compares the interface `ifname` with what [`configure_host`] sets up. `routes` is the main
-/// routing table.
+/// Compares the interface `ifname` with what [`configure_host`] sets up. `routes` are its routes in the
+/// main table.
 ///
 /// # Errors
 /// Fails if the interface does not exist or cannot be read.
@@ -240,7 +241,7 @@ pub fn set_single_routes_as(
 ) -> Vec<LinkError> {
     let opened = Netlink::open().and_then(|mut netlink| {
         let link = netlink.link(ifname)?;
-        let known = if removed.is_none() { netlink.routes()? } else { Vec::new() };
+        let known = if removed.is_none() { netlink.routes_on(link.index)? } else { Vec::new() };
         Ok((netlink, link.index, BTreeSet::from_iter(known)))
     });
     let (mut netlink, index, known) = match opened {
@@ -320,8 +321,8 @@ fn remove_others(
     wanted: &HostInterface,
 ) -> Result<(), LinkError> {
     let routes: Vec<Route> = wanted.routes(index).collect();
-    for route in netlink.routes()? {
-        let ours = route.index == index && route.onlink && !is_single(&route, index);
+    for route in netlink.routes_on(index)? {
+        let ours = route.onlink && !is_single(&route, index);
         if ours && !routes.contains(&route) {
             netlink.delete_route(&route)?;
         }

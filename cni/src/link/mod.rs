@@ -19,6 +19,7 @@ mod pair;
 mod pod;
 mod reattach;
 mod redirect;
+mod route_lists;
 mod routes;
 mod rules;
 mod source_rules;
@@ -39,6 +40,7 @@ pub use pod::{
     Difference, PodInterface, addresses_beside, check_pod, configure_pod, configure_pod_with,
 };
 pub use reattach::ExistingInterface;
+pub use route_lists::RouteChange;
 pub use routes::{Route, RouteScope};
 pub use source_rules::LinkTraffic;
 pub use sysctl::{

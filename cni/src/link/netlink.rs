@@ -129,9 +129,33 @@ impl Netlink {
         message: &RouteNetlinkMessage,
         what: &str,
     ) -> Result<Vec<RouteNetlinkMessage>, LinkError> {
+        self.dump_where(message, what, &|_| true)
+    }
+
+    /// Like [`Self::dump`], but the kernel lists only what matches the fields of `message`. Of that, only
+    /// the entries that are `wanted` are held in memory.
+    pub(super) fn dump_matching(
+        &mut self,
+        message: &RouteNetlinkMessage,
+        what: &str,
+        wanted: &dyn Fn(&RouteNetlinkMessage) -> bool,
+    ) -> Result<Vec<RouteNetlinkMessage>, LinkError> {
+        // The option also changes what the kernel accepts in other requests.
+        self.socket.set_netlink_get_strict_chk(true).map_err(LinkError::Open)?;
+        let list = self.dump_where(message, what, wanted);
+        self.socket.set_netlink_get_strict_chk(false).map_err(LinkError::Open)?;
+        list
+    }
+
+    fn dump_where(
+        &mut self,
+        message: &RouteNetlinkMessage,
+        what: &str,
+        wanted: &dyn Fn(&RouteNetlinkMessage) -> bool,
+    ) -> Result<Vec<RouteNetlinkMessage>, LinkError> {
         for _ in 0..DUMP_TRIES_MAX {
             self.send(message.clone(), NLM_F_REQUEST | NLM_F_DUMP)?;
-            if let Some(list) = self.receive_dump(what)? {
+            if let Some(list) = self.receive_dump(what, wanted)? {
                 return Ok(list);
             }
         }
@@ -142,7 +166,11 @@ impl Netlink {
     }
 
     /// Returns `None` if a concurrent change interrupted the dump.
-    fn receive_dump(&mut self, what: &str) -> Result<Option<Vec<RouteNetlinkMessage>>, LinkError> {
+    fn receive_dump(
+        &mut self,
+        what: &str,
+        wanted: &dyn Fn(&RouteNetlinkMessage) -> bool,
+    ) -> Result<Option<Vec<RouteNetlinkMessage>>, LinkError> {
         let mut list = Vec::new();
         let mut interrupted = false;
         loop {
@@ -157,12 +185,18 @@ impl Netlink {
                 };
                 interrupted |= answer.header.flags & NLM_F_DUMP_INTR != 0;
                 match answer.payload {
+                    NetlinkPayload::InnerMessage(message) if !wanted(&message) => {}
                     NetlinkPayload::InnerMessage(_) if list.len() == self.list_max => {
                         // The rest of the list stays unread.
                         let why = format!("there are more than {} ({what})", self.list_max);
                         return Err(broken("list", &why));
                     }
                     NetlinkPayload::InnerMessage(message) => list.push(message),
+                    NetlinkPayload::Done(done) if done.code < 0 => {
+                        let cause = io::Error::from_raw_os_error(-done.code);
+                        let detail = String::new();
+                        return Err(LinkError::Refused { what: what.to_owned(), cause, detail });
+                    }
                     NetlinkPayload::Done(_) => return Ok((!interrupted).then_some(list)),
                     NetlinkPayload::Error(error) => {
                         acknowledge(&error, || what.to_owned())?;

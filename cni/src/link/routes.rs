@@ -7,8 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric,
-    RouteProtocol, RouteScope as KernelScope, RouteType,
+    RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric, RouteProtocol,
+    RouteScope as KernelScope, RouteType,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
@@ -83,12 +83,6 @@ impl Route {
 /// The number of the MTU among a route's metrics (linux/rtnetlink.h).
 const RTAX_MTU: u32 = 2;
 
-/// The table of the host's own addresses (linux/rtnetlink.h).
-const RT_TABLE_LOCAL: u32 = 255;
-
-/// Default metric of IPv6 routes (linux/ipv6_route.h, `IP6_RT_PRIO_USER`).
-const IPV6_METRIC: u32 = 1024;
-
 /// The default destination of a family.
 pub(super) fn default_destination(is_ipv4: bool) -> IpNetwork {
     let any: IpAddr =
@@ -97,79 +91,6 @@ pub(super) fn default_destination(is_ipv4: bool) -> IpNetwork {
 }
 
 impl Netlink {
-    /// Lists the unicast routes of the main table, except multipath routes.
-    ///
-    /// # Errors
-    /// Fails if the netlink query fails.
-    pub fn routes(&mut self) -> Result<Vec<Route>, LinkError> {
-        self.routes_in(u32::from(RouteHeader::RT_TABLE_MAIN))
-    }
-
-    /// Like [`Self::routes`], for the given table.
-    pub(super) fn routes_in(&mut self, table: u32) -> Result<Vec<Route>, LinkError> {
-        self.list_routes(Some(table), RouteType::Unicast)
-    }
-
-    /// Like [`Self::routes`], for all tables.
-    pub(super) fn routes_of_all_tables(&mut self) -> Result<Vec<Route>, LinkError> {
-        self.list_routes(None, RouteType::Unicast)
-    }
-
-    /// Lists the destinations of the `local` routes in the table `local`.
-    ///
-    /// # Errors
-    /// Fails if the netlink query fails.
-    pub fn local_destinations(&mut self) -> Result<Vec<IpNetwork>, LinkError> {
-        let routes = self.list_routes(Some(RT_TABLE_LOCAL), RouteType::Local)?;
-        Ok(routes.iter().map(|route| route.destination).collect())
-    }
-
-    /// Lists the destinations of the main table's `blackhole`, `unreachable` and `prohibit` routes.
-    ///
-    /// # Errors
-    /// Fails if the netlink query fails.
-    pub fn rejected_destinations(&mut self) -> Result<Vec<IpNetwork>, LinkError> {
-        let kinds = [RouteType::BlackHole, RouteType::Unreachable, RouteType::Prohibit];
-        let destination = |RouteMessage { header, attributes, .. }| {
-            if header.table != RouteHeader::RT_TABLE_MAIN || !kinds.contains(&header.kind) {
-                return None;
-            }
-
-            let address = attributes.iter().find_map(|attribute| match attribute {
-                RouteAttribute::Destination(address) => read_ip(address),
-                _ => None,
-            });
-            IpNetwork::new(address?, header.destination_prefix_length).ok()
-        };
-
-        Ok(self.dump_routes()?.into_iter().filter_map(destination).collect())
-    }
-
-    fn list_routes(
-        &mut self,
-        table: Option<u32>,
-        kind: RouteType,
-    ) -> Result<Vec<Route>, LinkError> {
-        let all = self.dump_routes()?;
-        let of_kind = all.iter().filter(|route| route.header.kind == kind);
-        Ok(of_kind.filter_map(|route| read_route(route, table)).collect())
-    }
-
-    /// Returns the IPv4 and IPv6 routes of all tables.
-    fn dump_routes(&mut self) -> Result<Vec<RouteMessage>, LinkError> {
-        let mut routes = Vec::new();
-        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let mut request = RouteMessage::default();
-            request.header.address_family = family;
-            let list = self.dump(&RouteNetlinkMessage::GetRoute(request), "list the routes")?;
-            routes.extend(list.into_iter().filter_map(|message| match message {
-                RouteNetlinkMessage::NewRoute(route) => Some(route),
-                _ => None,
-            }));
-        }
-        Ok(routes)
-    }
-
     /// Deletes the path MTUs and redirects that IPv6 has learned.
     ///
     /// # Errors
@@ -274,7 +195,7 @@ impl Netlink {
             Err(error) if error.refusal() == Some(libc::EEXIST) => {}
             other => return other,
         }
-        let routes = self.routes()?;
+        let routes = self.routes_to(&|destination| destination == route.destination)?;
         if routes.contains(route) {
             return Ok(());
         }
@@ -358,66 +279,6 @@ fn is_no_route(errno: i32) -> bool {
 fn describe(action: &str, route: &Route) -> String {
     let via = route.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
     format!("{action} the route to {}{via} on interface {}", route.destination, route.index)
-}
-
-fn read_route(message: &RouteMessage, table: Option<u32>) -> Option<Route> {
-    let header = &message.header;
-    let of_table = message.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Table(number) => Some(*number),
-        _ => None,
-    });
-    let of_table = of_table.unwrap_or_else(|| header.table.into());
-    if table.is_some_and(|table| table != of_table) {
-        return None;
-    }
-    let is_ipv4 = header.address_family == AddressFamily::Inet;
-    let (mut destination, mut gateway, mut index, mut source) = (None, None, None, None);
-    let (mut metric, mut mtu) = (0, None);
-    for attribute in &message.attributes {
-        match attribute {
-            RouteAttribute::Destination(address) => destination = read_ip(address),
-            RouteAttribute::Gateway(address) => gateway = read_ip(address),
-            RouteAttribute::PrefSource(address) => source = read_ip(address),
-            RouteAttribute::Oif(oif) => index = Some(*oif),
-            RouteAttribute::Priority(priority) if is_ipv4 || *priority != IPV6_METRIC => {
-                metric = *priority;
-            }
-            RouteAttribute::Metrics(metrics) => {
-                mtu = metrics.iter().find_map(|metric| match metric {
-                    RouteMetric::Mtu(mtu) => Some(*mtu),
-                    _ => None,
-                });
-            }
-            // Skip expiring routes, which come from neighbour discovery and not from configuration.
-            RouteAttribute::Expires(_) => return None,
-            _ => {}
-        }
-    }
-    let any = default_destination(is_ipv4).ip();
-    let destination =
-        IpNetwork::new(destination.unwrap_or(any), header.destination_prefix_length).ok()?;
-    Some(Route {
-        destination,
-        gateway,
-        index: index?,
-        source,
-        scope: match header.scope {
-            KernelScope::Universe => RouteScope::Universe,
-            KernelScope::Link => RouteScope::Link,
-            _ => RouteScope::Other,
-        },
-        onlink: header.flags.contains(RouteFlags::Onlink),
-        metric,
-        mtu,
-    })
-}
-
-fn read_ip(address: &RouteAddress) -> Option<IpAddr> {
-    match address {
-        RouteAddress::Inet(v4) => Some((*v4).into()),
-        RouteAddress::Inet6(v6) => Some((*v6).into()),
-        _ => None,
-    }
 }
 
 fn route_message_in(table: u32, route: &Route) -> RouteMessage {

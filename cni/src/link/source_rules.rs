@@ -222,8 +222,8 @@ impl Netlink {
 
     /// Returns the best default route of each interface that the host does not prefer anyway.
     fn other_defaults(&mut self, is_ipv4: bool) -> Result<BTreeMap<String, Route>, LinkError> {
-        let mut routes = self.routes()?;
-        routes.retain(|route| route.destination == default_destination(is_ipv4));
+        let mut routes =
+            self.routes_to(&|destination| destination == default_destination(is_ipv4))?;
         routes.sort_by_key(|route| route.metric);
 
         let mut defaults = BTreeMap::new();

@@ -14,31 +14,75 @@ const ROUTES_NAMED: usize = 4;
 /// Maximum number of the host's addresses whose routing is checked.
 const SOURCES_MAX: usize = 256;
 
-/// Describes what keeps parts of `ranges` from the interface `index`. `routes` is the main table;
-/// those inside `shared` belong to other CNI plugins that use Weft's IPAM.
-pub(super) fn describe(
-    netlink: &mut Netlink,
-    index: u32,
-    (ranges, gateways): (&[IpNetwork], &[IpAddr]),
-    routes: &[Route],
-    shared: &[IpNetwork],
-) -> Result<Option<String>, LinkError> {
-    let is_inside = |route: &Route, range: &IpNetwork| {
-        route.destination.prefix() > range.prefix() && range.contains(route.destination.network())
-    };
+/// What Weft needs from the host's routing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Claim {
+    /// The interface to the switch.
+    pub(super) index: u32,
+    /// The node's addresses on it.
+    pub(super) gateways: Vec<IpAddr>,
+    /// What has to be routed to it.
+    pub(super) ranges: Vec<IpNetwork>,
+    /// The parts of the ranges in which other CNI plugins that use Weft's IPAM have routes.
+    pub(super) shared: Vec<IpNetwork>,
+}
+
+impl Claim {
+    /// Returns the range of which a route to `destination` would hide a part.
+    fn hidden_by(&self, destination: IpNetwork) -> Option<IpNetwork> {
+        let start = destination.network();
+        if self.shared.iter().any(|subnet| subnet.contains(start)) {
+            return None;
+        }
+
+        let mut ranges = self.ranges.iter().copied();
+        ranges.find(|range| destination.prefix() > range.prefix() && range.contains(start))
+    }
+}
+
+/// The search for conflicts.
+#[derive(Debug, Default)]
+pub(super) struct Conflicts {
+    /// The claim with which no route of another program conflicts, as long as none of those changes.
+    unopposed: Option<Claim>,
+}
+
+impl Conflicts {
+    /// Makes the next search read the routes of other programs again.
+    pub(super) fn forget_routes(&mut self) {
+        self.unopposed = None;
+    }
+
+    /// Describes what keeps parts of the ranges from the interface, which has the `routes`.
+    pub(super) fn describe(
+        &mut self,
+        netlink: &mut Netlink,
+        claim: &Claim,
+        routes: &[Route],
+    ) -> Result<Option<String>, LinkError> {
+        if self.unopposed.as_ref() != Some(claim) {
+            if let Some(conflict) = of_foreign_routes(netlink, claim)? {
+                return Ok(Some(conflict));
+            }
+            self.unopposed = Some(claim.clone());
+        }
+
+        of_own_routes(netlink, claim, routes)
+    }
+}
+
+fn of_foreign_routes(netlink: &mut Netlink, claim: &Claim) -> Result<Option<String>, LinkError> {
     // The kernel has a route for each IPv6 address of that device.
     let of_dns = netlink.find_link(dns_device::NAME)?.map(|link| link.index);
-    let foreign = routes.iter().filter(|route| {
-        route.index != index
-            && Some(route.index) != of_dns
-            && !shared.iter().any(|subnet| subnet.contains(route.destination.network()))
-    });
-    let overlaps = foreign
-        .filter_map(|route| Some((route, ranges.iter().find(|range| is_inside(route, range))?)));
+    let inside = netlink.routes_to(&|destination| claim.hidden_by(destination).is_some())?;
+    let foreign =
+        inside.iter().filter(|route| route.index != claim.index && Some(route.index) != of_dns);
+
+    let overlaps = foreign.filter_map(|route| Some((route, claim.hidden_by(route.destination)?)));
     let overlaps: Vec<_> = overlaps.take(ROUTES_NAMED).collect();
     if !overlaps.is_empty() {
         let links = netlink.links()?;
-        let text = |(route, range): &(&Route, &IpNetwork)| {
+        let text = |(route, range): &(&Route, IpNetwork)| {
             let device = links.iter().find(|link| link.index == route.index);
             let device = device.map_or("a removed interface", |link| &link.name);
             format!(
@@ -53,10 +97,7 @@ pub(super) fn describe(
         )));
     }
 
-    let hides_a_part = |part: &IpNetwork| {
-        ranges.iter().any(|range| part.prefix() > range.prefix() && range.contains(part.ip()))
-            && !shared.iter().any(|subnet| subnet.contains(part.ip()))
-    };
+    let hides_a_part = |part: &IpNetwork| claim.hidden_by(*part).is_some();
     if let Some(part) = netlink.rejected_destinations()?.into_iter().find(hides_a_part) {
         return Ok(Some(format!(
             "a blackhole, unreachable or prohibit route keeps this host from the pods or Services in {part}. \
@@ -64,9 +105,20 @@ pub(super) fn describe(
         )));
     }
 
+    Ok(None)
+}
+
+/// Describes a useless route of the interface, or a rule that keeps packets from its `routes`.
+fn of_own_routes(
+    netlink: &mut Netlink,
+    claim: &Claim,
+    routes: &[Route],
+) -> Result<Option<String>, LinkError> {
+    let Claim { gateways, ranges, shared, .. } = claim;
+    let index = claim.index;
+
     let in_ranges = |address: IpAddr| ranges.iter().any(|range| range.contains(address));
-    let mut own = routes.iter().filter(|route| route.index == index);
-    let via_pod = own.find_map(|route| {
+    let via_pod = routes.iter().find_map(|route| {
         let pod = route.gateway.filter(|gateway| in_ranges(*gateway))?;
         (!in_ranges(route.destination.ip())).then(|| format!("{} via {pod}", route.destination))
     });

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
+use cni::link::RouteChange;
+use ipnetwork::IpNetwork;
 use netlink_packet_core::{
     NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NlasIterator,
 };
@@ -51,6 +53,16 @@ pub(super) enum Family {
     Ipv6 = 10,
 }
 
+/// How much has to be read again after the notifications of a [`RouteMonitor`]. Each includes the one before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum LinkChange {
+    None,
+    /// The links, addresses and routing rules, and Weft's own routes.
+    Links,
+    /// The routes of other programs, which may be very many.
+    ForeignRoutes,
+}
+
 /// A subscription to changes of links, addresses, routes and routing rules.
 #[derive(Debug)]
 pub struct RouteMonitor(Socket);
@@ -64,6 +76,29 @@ impl RouteMonitor {
     pub fn poll(&mut self) -> io::Result<bool> {
         let mut changed = false;
         Ok(!self.0.drain(NOTIFICATIONS_MAX, |_, _| changed = true)? || changed)
+    }
+
+    /// Returns what has changed since the last call. The routes of other interfaces than `own` count only
+    /// if their destination is `watched`, or if they make an address local.
+    pub(super) fn poll_watched(
+        &mut self,
+        own: Option<u32>,
+        watched: impl Fn(IpNetwork) -> bool,
+    ) -> io::Result<LinkChange> {
+        let mut greatest = LinkChange::None;
+        let is_complete = self.0.drain(NOTIFICATIONS_MAX, |kind, payload| {
+            let change = match RouteChange::read(kind, payload) {
+                Some(route) if route.is_local || (own.is_some() && route.index == own) => {
+                    LinkChange::Links
+                }
+                Some(route) if watched(route.destination) => LinkChange::ForeignRoutes,
+                Some(_) => LinkChange::None,
+                None => LinkChange::Links,
+            };
+            greatest = greatest.max(change);
+        })?;
+
+        Ok(if is_complete { greatest } else { LinkChange::ForeignRoutes })
     }
 }
 

@@ -6,21 +6,24 @@ use std::time::{Duration, Instant};
 
 use cni::link::{self, HostInterface, LinkError, Netlink};
 use ipnetwork::IpNetwork;
+use overlay::config::overlaps;
+use plan::compile::exposure::Exposed;
 use plan::paths::egress::EgressRules;
 use vswitch::mac::Mac;
 
+use super::conflicts::{Claim, Conflicts};
 use super::desired::{Contents, DesiredHost, is_needed};
 use super::dns_device::{self, DnsDevice};
 use super::firewall_drops::FirewallDrops;
 use super::forwarding::Transit;
 use super::host_guard::HostGuard;
 use super::iptables::{self, AcceptRules, UserRules};
-use super::netlink::RouteMonitor;
+use super::netlink::{LinkChange, RouteMonitor};
 use super::new_bridges::{self, Bridges};
 use super::refused_clients::RefusedClients;
 use super::steering::SteeringRules;
 use super::table::TableState;
-use super::{Host, HostError, conflicts, input_gate, nft, sysctl};
+use super::{Host, HostError, input_gate, nft, sysctl};
 
 /// Interval of the comparison of links and routes in the absence of notifications.
 const RESYNC: Duration = Duration::from_secs(30);
@@ -111,6 +114,7 @@ pub struct Reconciler {
     links: Pacing,
     /// The index of the interface and what it was last configured with.
     configured: Option<(u32, HostInterface)>,
+    conflicts: Conflicts,
     dns_device: DnsDevice,
     next_resync: Instant,
     sysctls_failed: bool,
@@ -149,6 +153,7 @@ impl Reconciler {
             route_monitor: route_monitor.ok(),
             links: Pacing::new(now),
             configured: None,
+            conflicts: Conflicts::default(),
             dns_device: DnsDevice::default(),
             next_resync: now,
             sysctls_failed: false,
@@ -227,12 +232,14 @@ impl Reconciler {
         outcome
     }
 
-    /// Repairs what other programs changed and retries what failed. Call this once a second.
+    /// Repairs what other programs changed and retries what failed. Call this once a second. Changes of the
+    /// routes that overlap the `watched_subnets` count as changes of the links.
     pub fn check(
         &mut self,
         desired: &DesiredHost,
         host: Option<&Host>,
         shared_subnets: Vec<IpNetwork>,
+        watched_subnets: &BTreeSet<IpNetwork>,
     ) -> Outcome {
         let mut outcome = Outcome::default();
         let now = Instant::now();
@@ -253,10 +260,12 @@ impl Reconciler {
                 .push((Part::Table, "the nftables table was modified or deleted".to_owned()));
         }
 
-        // A monitor that fails is treated like one that reports a change.
-        let notified =
-            self.route_monitor.as_mut().is_none_or(|monitor| !matches!(monitor.poll(), Ok(false)));
-        self.links.pending |= notified || now >= self.next_resync;
+        let change = self.poll_links(desired, watched_subnets);
+        if change == LinkChange::ForeignRoutes {
+            self.conflicts.forget_routes();
+        }
+        self.links.pending |= change != LinkChange::None || now >= self.next_resync;
+
         let is_first_table = had_table != self.table.existed();
         if self.links.is_due() || is_first_table {
             self.next_resync = now + RESYNC;
@@ -282,6 +291,23 @@ impl Reconciler {
             .unwrap_or_else(|error| Some(format!("cannot read the nftables counters: {error}")));
         outcome.record(Part::Neighbors, problem, None);
         outcome
+    }
+
+    fn poll_links(&mut self, desired: &DesiredHost, subnets: &BTreeSet<IpNetwork>) -> LinkChange {
+        let own = self.configured.as_ref().map(|(index, _)| *index);
+        let is_watched = |destination: IpNetwork| {
+            let Some((_, interface)) = &self.configured else { return true };
+            let mut claimed = interface.ranges.iter().chain(&interface.ways).chain(subnets);
+            let balancer = Exposed::Address(destination.ip());
+
+            claimed.any(|range| overlaps(*range, destination))
+                || interface.routers.contains(&destination.ip())
+                || desired.steering.as_ref().is_some_and(|steering| steering.has(&balancer))
+        };
+
+        // A monitor that fails is treated like one that reports a change.
+        let polled = self.route_monitor.as_mut().map(|it| it.poll_watched(own, is_watched));
+        polled.and_then(Result::ok).unwrap_or(LinkChange::ForeignRoutes)
     }
 
     /// Returns whether the table exists, possibly from the previous run.
@@ -425,13 +451,13 @@ impl Reconciler {
         let ranges = [&interface.ranges[..], &interface.container_subnets].concat();
         let wanted = Host::interface(&addresses, &ranges, self.table.existed(), interface.mtu);
         let index = netlink.link(name)?.index;
-        let mut routes = netlink.routes()?;
+        let mut routes = netlink.routes_on(index)?;
         let differences = link::check_host(&mut netlink, name, &wanted, &routes)?;
         if self.configured.as_ref() != Some(&(index, wanted.clone())) || !differences.is_empty() {
             self.configured = None;
             host.configure(&addresses, &ranges, self.table.existed(), interface.mtu)?;
             self.configured = Some((index, wanted.clone()));
-            routes = netlink.routes()?;
+            routes = netlink.routes_on(index)?;
         }
         // Without the daemon, nothing answers for the routers, and new connections would fail.
         for router in &wanted.routers {
@@ -473,14 +499,13 @@ impl Reconciler {
             outcome.record(Part::Routes, unrouted(&errors), drift);
         }
         if is_drift {
-            let ranges = [&interface.ranges[..], &wanted.ways].concat();
-            let conflict = conflicts::describe(
-                &mut netlink,
+            let claim = Claim {
                 index,
-                (&ranges, &interface.gateways),
-                &routes,
-                &self.shared_subnets,
-            )?;
+                gateways: interface.gateways.clone(),
+                ranges: [&interface.ranges[..], &wanted.ways].concat(),
+                shared: self.shared_subnets.clone(),
+            };
+            let conflict = self.conflicts.describe(&mut netlink, &claim, &routes)?;
             outcome.record(Part::Conflicts, conflict, None);
         }
         Ok(())

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use cni::link::{Link, LinkError, Netlink, effective_sysctl};
 use ipnetwork::IpNetwork;
+use overlay::config::overlaps;
 use plan::inputs::host::{Subnet, Subnets};
 use vswitch::mac::Mac;
 
@@ -35,15 +36,25 @@ pub fn local_routes() -> Result<LocalRoutes, LinkError> {
     Ok(all)
 }
 
-/// Returns the networks that the host routes through other interfaces than `interface`. Default routes
-/// do not count, nor do the halves with which VPNs replace them.
-pub fn routed_beside(interface: &str) -> Result<Vec<IpNetwork>, LinkError> {
+/// Returns those of the `subnets` that overlap a route through another interface than `interface`. Default
+/// routes do not count, nor do the halves with which VPNs replace them.
+pub fn routed_beside(
+    interface: &str,
+    subnets: &BTreeSet<IpNetwork>,
+) -> Result<BTreeSet<IpNetwork>, LinkError> {
+    if subnets.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+
     let mut netlink = Netlink::open()?;
     let own = netlink.find_link(interface)?.map(|link| link.index);
+    let mut routes = netlink.routes_to(&|destination| {
+        destination.prefix() > 1 && subnets.iter().any(|subnet| overlaps(*subnet, destination))
+    })?;
+    routes.retain(|route| Some(route.index) != own);
 
-    let mut routes = netlink.routes()?;
-    routes.retain(|route| Some(route.index) != own && route.destination.prefix() > 1);
-    Ok(routes.iter().map(|route| route.destination).collect())
+    let is_routed = |subnet: &IpNetwork| routes.iter().any(|it| overlaps(it.destination, *subnet));
+    Ok(subnets.iter().copied().filter(is_routed).collect())
 }
 
 /// An address that `was_public` stays so when its link goes down or loses the carrier, which may be brief.

@@ -59,9 +59,13 @@ impl Control {
         });
 
         let mut subnets = container_view::of_host(ipam, &self.cluster.shared().read());
-        subnets.retain(|view| !self.host.may_route(&self.cx, view.subnet));
         let idle = self.docker.idle_subnets.all();
-        let idle_subnets = idle.filter(|subnet| !self.host.may_route(&self.cx, *subnet)).collect();
+        let all = subnets.iter().map(|view| view.subnet).chain(idle).collect();
+        let routed = self.host.routed_among(&self.cx, all);
+
+        subnets.retain(|view| !routed.contains(&view.subnet));
+        let idle = self.docker.idle_subnets.all();
+        let idle_subnets = idle.filter(|subnet| !routed.contains(subnet)).collect();
 
         Ports {
             pods: self.pods.table_entries(),

@@ -1,6 +1,6 @@
 //! The host's network: what is observed there, the application of its planned state, and its problems.
 
-use std::cell::OnceCell;
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::mem;
@@ -18,7 +18,6 @@ use kernel::host::host_guard::HostGuard;
 use kernel::host::iptables::{self, AcceptRules};
 use kernel::host::reconciler::{Outcome, Part, Reconciler};
 use kernel::host::{self, Host, forwarding, link_local, nft, subnets};
-use overlay::config::overlaps;
 use plan::addresses;
 use plan::compile::exposure::Exposed;
 use plan::inputs::host::{Firewall, Host as Observed, Subnet, Subnets};
@@ -64,14 +63,21 @@ pub(super) struct HostNetwork {
     subnets: Subnets,
     /// The sources that the operator's routing rules name.
     rule_sources: Vec<IpNetwork>,
-    /// The destinations of other programs' routes, or `None` if they cannot be read. A router may have
-    /// very many, so they are read on demand.
-    routed: OnceCell<Option<Vec<IpNetwork>>>,
+    /// The last call of [`HostNetwork::routed_among`]. A router may have very many routes to read.
+    routed: RefCell<RoutedSubnets>,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
     kernel_drops: u64,
     /// GSO fallbacks of devices that have been closed.
     past_fallbacks: u64,
+}
+
+/// The subnets of containers, and those of them that the host may route elsewhere.
+#[derive(Debug, Default)]
+struct RoutedSubnets {
+    all: BTreeSet<IpNetwork>,
+    /// `None` if the routes have to be read again.
+    routed: Option<BTreeSet<IpNetwork>>,
 }
 
 impl HostNetwork {
@@ -95,7 +101,7 @@ impl HostNetwork {
             addresses: BTreeSet::new(),
             subnets: Subnets::default(),
             rule_sources: Vec::new(),
-            routed: OnceCell::new(),
+            routed: RefCell::default(),
             kernel_drops: 0,
             past_fallbacks: 0,
         };
@@ -238,7 +244,9 @@ impl HostNetwork {
 
     /// Repairs drift and retries failed steps. `shared_subnets` may contain other plugins' routes.
     pub(super) fn check(&mut self, cx: &mut Context, shared_subnets: Vec<IpNetwork>) -> Outcome {
-        let outcome = self.reconciler.check(&self.desired, self.device.as_ref(), shared_subnets);
+        let watched = &self.routed.get_mut().all;
+        let outcome =
+            self.reconciler.check(&self.desired, self.device.as_ref(), shared_subnets, watched);
         self.report(cx, &outcome);
 
         let problem = self.guard.complete(&mut self.reconciler).err();
@@ -298,21 +306,29 @@ impl HostNetwork {
         shared.copied().filter(|address| !address.is_loopback()).collect()
     }
 
-    /// Makes [`HostNetwork::may_route`] read the routes again.
+    /// Makes [`HostNetwork::routed_among`] read the routes again.
     pub(super) fn forget_routes(&mut self) {
-        self.routed.take();
+        self.routed.get_mut().routed = None;
     }
 
-    /// Whether the host may have a route that overlaps `subnet`.
-    pub(super) fn may_route(&self, cx: &Context, subnet: IpNetwork) -> bool {
-        let routed = self.routed.get_or_init(|| {
-            let routed = subnets::routed_beside(&cx.config.host.interface);
-            routed
-                .inspect_err(|error| tracing::warn!("cannot read the host's routes: {error}"))
-                .ok()
-        });
+    /// Returns those of `all` subnets that a route of the host may overlap.
+    pub(super) fn routed_among(
+        &self,
+        cx: &Context,
+        all: BTreeSet<IpNetwork>,
+    ) -> BTreeSet<IpNetwork> {
+        let mut last = self.routed.borrow_mut();
+        if let Some(routed) = last.routed.as_ref().filter(|_| last.all == all) {
+            return routed.clone();
+        }
 
-        routed.as_ref().is_none_or(|all| all.iter().any(|other| overlaps(*other, subnet)))
+        let routed = subnets::routed_beside(&cx.config.host.interface, &all);
+        let routed = routed.unwrap_or_else(|error| {
+            tracing::warn!("cannot read the host's routes: {error}");
+            all.clone()
+        });
+        *last = RoutedSubnets { all, routed: Some(routed.clone()) };
+        routed
     }
 
     pub(super) fn addresses(&self) -> &BTreeSet<IpAddr> {
