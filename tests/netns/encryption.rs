@@ -344,11 +344,11 @@ fn the_host_routes_no_pod_traffic_beside_the_tunnel() {
     let leaks = count_bare(&lab, "n2", client.addresses[0]);
 
     run(&n2, "ip route add default via 192.168.77.254 table 100");
-    run(&n2, "ip rule add from 192.168.77.102 lookup 100");
+    run(&n2, "ip rule add from 192.168.77.102 lookup 100 priority 0");
     assert!(!is_tunnelled());
-    let remedy = "ip rule add to 10.244.0.0/16 lookup main priority 1";
-    eventually("the rule is reported", || reports(&lab, "n2", remedy));
-    run(&n2, remedy);
+    eventually("the rule is reported", || reports(&lab, "n2", "priority is above 0"));
+    run(&n2, "ip rule add from 192.168.77.102 lookup 100 priority 100");
+    run(&n2, "ip rule del from 192.168.77.102 lookup 100 priority 0");
     eventually("the remedy works", is_tunnelled);
 
     // The address moves to the router. For a moment n2 would forward, and then n1 would masquerade.

@@ -17,6 +17,7 @@ mod neighbors;
 mod netlink;
 mod pair;
 mod pod;
+mod range_rules;
 mod reattach;
 mod redirect;
 mod route_lists;

@@ -169,6 +169,29 @@ impl std::fmt::Display for Rule {
     }
 }
 
+/// Whether a rule of another program can give a packet another route than the local and main tables would.
+pub(super) fn diverts(message: &RuleMessage) -> bool {
+    /// The priority and the table of the kernel's last rule (ip-rule(8)).
+    const DEFAULT: (u32, u8) = (32_767, 253);
+    const MAIN_AND_LOCAL: [u8; 2] = [254, 255];
+
+    let header = &message.header;
+    let is_usual = header.action == RuleAction::ToTable
+        && (MAIN_AND_LOCAL.contains(&header.table) || (priority(message), header.table) == DEFAULT);
+    // Those rules name no address of the host.
+    let is_own =
+        message.attributes.contains(&RuleAttribute::Protocol(super::source_rules::PROTOCOL));
+    !is_usual && !is_own
+}
+
+pub(super) fn priority(message: &RuleMessage) -> u32 {
+    let priority = message.attributes.iter().find_map(|attribute| match attribute {
+        RuleAttribute::Priority(number) => Some(*number),
+        _ => None,
+    });
+    priority.unwrap_or(0)
+}
+
 impl Netlink {
     /// Lists Weft's rules.
     pub(super) fn rules(&mut self) -> Result<BTreeSet<Rule>, LinkError> {
@@ -201,23 +224,7 @@ impl Netlink {
     /// # Errors
     /// Fails if the netlink query fails.
     pub fn first_diverting_rule(&mut self, is_ipv4: bool) -> Result<Option<u32>, LinkError> {
-        /// The priority and the table of the kernel's last rule (ip-rule(8)).
-        const DEFAULT: (u32, u8) = (32_767, 253);
-        const MAIN_AND_LOCAL: [u8; 2] = [254, 255];
-        Ok(self.rule_messages(is_ipv4)?.into_iter().find_map(|message| {
-            let RuleMessage { header, attributes, .. } = message;
-            let priority = attributes.iter().find_map(|attribute| match attribute {
-                RuleAttribute::Priority(number) => Some(*number),
-                _ => None,
-            });
-            let priority = priority.unwrap_or(0);
-            let is_usual = header.action == RuleAction::ToTable
-                && (MAIN_AND_LOCAL.contains(&header.table) || (priority, header.table) == DEFAULT);
-            // Those rules name no address of the host.
-            let is_own =
-                attributes.contains(&RuleAttribute::Protocol(super::source_rules::PROTOCOL));
-            (!is_usual && !is_own).then_some(priority)
-        }))
+        Ok(self.rule_messages(is_ipv4)?.iter().find(|rule| diverts(rule)).map(priority))
     }
 
     /// Adds or deletes the rule that leaves the namespace's own packets of a family without a route.

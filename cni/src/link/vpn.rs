@@ -22,7 +22,7 @@ use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 
 use super::error::unless;
 use super::netlink::family;
-use super::rules::{Matched, OWN, Rule};
+use super::rules::{Matched, OWN, Rule, priority};
 use super::{LinkError, Netlink};
 
 /// The priority at which the jumps end. It precedes all of Weft's other rules.
@@ -127,12 +127,4 @@ fn rule(is_ipv4: bool, action: RuleAction, priority: u32) -> RuleMessage {
     message.header.action = action;
     message.attributes.push(RuleAttribute::Priority(priority));
     message
-}
-
-fn priority(message: &RuleMessage) -> u32 {
-    let priority = message.attributes.iter().find_map(|attribute| match attribute {
-        RuleAttribute::Priority(number) => Some(*number),
-        _ => None,
-    });
-    priority.unwrap_or(0)
 }

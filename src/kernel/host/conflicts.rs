@@ -148,14 +148,14 @@ fn of_own_routes(
                 && netlink.egress_index_from(Some(*source), range.broadcast())? != Some(index);
         }
         if is_diverted {
-            let family = if range.is_ipv4() { "" } else { " -6" };
-            diverted.push(format!("`ip{family} rule add to {range} lookup main priority 1`"));
+            diverted.push(range.to_string());
         }
     }
     Ok((!diverted.is_empty()).then(|| {
         format!(
-            "a policy routing rule or blackhole route diverts traffic for pods, Services or NodePorts away from \
-             Weft. Check `ip rule` and `ip route`, and exempt Weft's ranges: {}",
+            "a policy routing rule or blackhole route diverts the traffic for {} away from Weft, so pods, Services or \
+             NodePorts are unreachable. Check `ip rule` and `ip route`. Weft precedes the rules for other tables only if \
+             their priority is above 0",
             diverted.join(", ")
         )
     }))

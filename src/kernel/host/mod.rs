@@ -262,7 +262,10 @@ pub fn remove(config: &NodeConfig) -> Vec<String> {
     };
     let by_link = match config.secondary {
         true => Ok(()),
-        false => link::Netlink::open().and_then(|mut netlink| netlink.route_by_link(&[])),
+        false => link::Netlink::open().and_then(|mut netlink| {
+            netlink.keep_in_main_table(&[])?;
+            netlink.route_by_link(&[])
+        }),
     };
     let by_link = by_link.map_err(|error| error.to_string());
     [link, table, rules, guard, boot_guard, by_link].into_iter().filter_map(Result::err).collect()

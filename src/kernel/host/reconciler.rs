@@ -459,6 +459,8 @@ impl Reconciler {
             self.configured = Some((index, wanted.clone()));
             routes = netlink.routes_on(index)?;
         }
+        netlink.keep_in_main_table(&[&wanted.ranges[..], &wanted.ways].concat())?;
+
         // Without the daemon, nothing answers for the routers, and new connections would fail.
         for router in &wanted.routers {
             if addresses.iter().any(|own| own.is_ipv4() == router.is_ipv4()) {

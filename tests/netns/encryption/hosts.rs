@@ -229,7 +229,7 @@ fn a_hosts_packets_that_cannot_take_the_tunnel_are_dropped() {
     nft(&host, "delete table ip tuning");
 
     run(&host, "ip route add default via 192.168.77.254 table 100");
-    run(&host, "ip rule add from 192.168.77.1 to 240.0.0.0/4 lookup 100");
+    run(&host, "ip rule add from 192.168.77.1 to 240.0.0.0/4 lookup 100 priority 0");
     assert!(is_dropped(1));
 
     run(&host, "ip rule add to 192.168.77.240 lookup 100");

@@ -18,15 +18,15 @@ fn conflicting_routes_and_rules_are_named() {
             true,
         ),
         (
-            "ip route add default dev storage table 52; ip rule add to 10.0.0.0/8 lookup 52 priority 100",
+            "ip route add default dev storage table 52; ip rule add to 10.0.0.0/8 lookup 52 priority 0",
             "policy routing rule",
-            "ip rule del priority 100",
+            "ip rule del lookup 52",
             true,
         ),
         (
-            "ip rule add to 240.0.0.0/4 lookup 52 priority 100",
-            "ip rule add to 240.119.0.0/16",
-            "ip rule del priority 100",
+            "ip rule add to 240.0.0.0/4 lookup 52 priority 0",
+            "the traffic for 240.119.0.0/16",
+            "ip rule del lookup 52",
             true,
         ),
         (

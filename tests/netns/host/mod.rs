@@ -8,6 +8,7 @@ mod firewall_view;
 mod forwarding;
 mod pods;
 mod probes;
+mod routing;
 mod sockets;
 mod storage;
 mod table;
