@@ -148,13 +148,22 @@ pub(super) fn disable() -> Result<(), LinkError> {
 /// With IPv6 forwarding, an interface ignores router advertisements unless its `accept_ra` is 2
 /// (Documentation/networking/ip-sysctl.rst). The node would lose its default route.
 fn keep_router_advertisements() -> Result<(), LinkError> {
-    for name in Family::Ipv6.interfaces()? {
-        let setting = Sysctl::Ipv6 { ifname: &name, key: "accept_ra" };
-        if setting.get().is_some_and(|value| value == "1") {
-            set_sysctl(setting, "2")?;
-        }
-    }
-    Ok(())
+    let interfaces = advertised_unless_forwarding()?;
+    interfaces.iter().try_for_each(|name| set_sysctl(accept_ra(name), "2"))
+}
+
+/// Returns the interfaces that ignore router advertisements only because Weft has enabled forwarding.
+pub(super) fn deaf_to_routers() -> Result<Vec<String>, LinkError> {
+    if is_own(Family::Ipv6.global()) { advertised_unless_forwarding() } else { Ok(Vec::new()) }
+}
+
+fn advertised_unless_forwarding() -> Result<Vec<String>, LinkError> {
+    let names = Family::Ipv6.interfaces()?.into_iter();
+    Ok(names.filter(|name| accept_ra(name).get().is_some_and(|value| value == "1")).collect())
+}
+
+fn accept_ra(ifname: &str) -> Sysctl<'_> {
+    Sysctl::Ipv6 { ifname, key: "accept_ra" }
 }
 
 #[derive(Debug, Clone, Copy)]

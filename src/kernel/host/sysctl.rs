@@ -23,24 +23,46 @@ pub struct SettingError {
     consequence: &'static str,
 }
 
-/// Sets loose reverse path filtering (RFC 3704 §2.4) on `interface`. Another node may send to local
-/// pods from its underlay address, whose return route uses a different interface.
-///
-/// # Errors
-/// Fails if the setting has the wrong value and cannot be written.
-pub fn loosen_reverse_path_filter(interface: &str) -> Result<(), SettingError> {
-    let consequence = "other nodes cannot reach this node at its pod network address";
-    set(Sysctl::Ipv4 { ifname: interface, key: "rp_filter" }, "2", consequence)
+/// A setting of one interface. It is skipped while that interface is missing.
+struct Required<'a> {
+    setting: Sysctl<'a>,
+    value: &'static str,
+    /// What fails without it.
+    consequence: &'static str,
 }
 
-/// Accepts packets with a local source address on `interface`, because NodePort replies arrive from
-/// the switch with the node's address as their source. IPv6 needs no such setting.
-///
-/// # Errors
-/// Fails if the setting has the wrong value and cannot be written.
-pub fn accept_own_addresses(interface: &str) -> Result<(), SettingError> {
-    let consequence = "this node cannot reach node ports and external IPs at its own address";
-    set(Sysctl::Ipv4 { ifname: interface, key: "accept_local" }, "1", consequence)
+/// Returns the settings of `weft0`, and those that the `advertised` interfaces need.
+fn required<'a>(sysctls: &'a Sysctls, advertised: &'a [String]) -> Vec<Required<'a>> {
+    let ifname = &sysctls.interface;
+    let mut all = vec![
+        // Another node may send to local pods from its underlay address, whose return route uses a
+        // different interface. That needs loose filtering (RFC 3704 §2.4).
+        Required {
+            setting: Sysctl::Ipv4 { ifname, key: "rp_filter" },
+            value: "2",
+            consequence: "other nodes cannot reach this node at its pod network address",
+        },
+        // NodePort replies arrive from the switch with the node's address as their source.
+        Required {
+            setting: Sysctl::Ipv4 { ifname, key: "accept_local" },
+            value: "1",
+            consequence: "this node cannot reach node ports and external IPs at its own address",
+        },
+        // The switch's frames are multicast until they reach the nftables table.
+        Required {
+            setting: Sysctl::Ipv6 { ifname, key: "drop_unicast_in_l2_multicast" },
+            value: "0",
+            consequence: "pods cannot reach this node or external hosts over IPv6",
+        },
+    ];
+
+    all.extend(advertised.iter().map(|ifname| Required {
+        setting: Sysctl::Ipv6 { ifname, key: "accept_ra" },
+        value: "2",
+        consequence: "the host ignores router advertisements, and loses its IPv6 default route",
+    }));
+    all.retain(|required| required.setting.get().is_some());
+    all
 }
 
 /// Lets conntrack remember a half-closed connection for as long as the switch does, unless the operator
@@ -103,11 +125,16 @@ fn without_carrier(ifname: &str) -> [Sysctl<'_>; 3] {
 
 /// Describes the settings that have another value. Those of missing interfaces are ignored.
 pub(super) fn differences(sysctls: &Sysctls) -> Vec<String> {
-    let of = |key| Sysctl::Ipv4 { ifname: &sysctls.interface, key };
-    let enabled = forwarding::required(sysctls).chain([of("accept_local")]);
+    let advertised = match forwarding::deaf_to_routers() {
+        Ok(interfaces) => interfaces,
+        Err(error) => return vec![error.to_string()],
+    };
+
+    let enabled = forwarding::required(sysctls);
     let disabled =
         without_carrier(&sysctls.interface).into_iter().filter(|_| sysctls.has_fast_path);
-    let wanted = enabled.map(|setting| (setting, "1")).chain([(of("rp_filter"), "2")]);
+    let others = required(sysctls, &advertised).into_iter().map(|it| (it.setting, it.value));
+    let wanted = enabled.map(|setting| (setting, "1")).chain(others);
     let wanted = wanted.chain(disabled.map(|setting| (setting, "0")));
     let difference = |(setting, value): (Sysctl<'_>, &str)| {
         let found = setting.get().filter(|found| found != value)?;
@@ -120,24 +147,18 @@ pub(super) fn differences(sysctls: &Sysctls) -> Vec<String> {
 /// Writes all settings, those for forwarding only if it `may_forward`, and returns the errors.
 pub(super) fn apply(sysctls: &Sysctls, may_forward: bool) -> Vec<SettingError> {
     let mut results = vec![keep_half_closed()];
-    if (Sysctl::Ipv4 { ifname: &sysctls.interface, key: "rp_filter" }).get().is_some() {
-        results.push(loosen_reverse_path_filter(&sysctls.interface));
-        results.push(accept_own_addresses(&sysctls.interface));
+
+    let advertised = forwarding::deaf_to_routers().unwrap_or_else(|cause| {
+        let consequence = "the host may ignore router advertisements";
+        results.push(Err(SettingError { cause, consequence }));
+        Vec::new()
+    });
+    for Required { setting, value, consequence } in required(sysctls, &advertised) {
+        results.push(set(setting, value, consequence));
     }
 
     if sysctls.has_fast_path {
         results.push(use_without_carrier(&sysctls.interface));
-    }
-
-    // The switch's frames are multicast until they reach the nftables table.
-    let multicast =
-        Sysctl::Ipv6 { ifname: &sysctls.interface, key: "drop_unicast_in_l2_multicast" };
-    if multicast.get().is_some() {
-        results.push(set(
-            multicast,
-            "0",
-            "pods cannot reach this node or external hosts over IPv6",
-        ));
     }
 
     if may_forward {

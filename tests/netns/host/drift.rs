@@ -48,6 +48,17 @@ fn every_kind_of_drift_is_repaired_and_counted() {
 }
 
 #[test]
+fn the_host_keeps_accepting_router_advertisements() {
+    let lab = damageable("accept-ra");
+    on_node(&lab, "sysctl -w net.ipv6.conf.eth0.accept_ra=1 net.ipv6.conf.bystander.accept_ra=0");
+
+    let setting = |name| on_node(&lab, &format!("sysctl -n net.ipv6.conf.{name}.accept_ra"));
+    eventually("the setting is repaired", || setting("eth0").trim() == "2");
+    assert_eq!(setting("bystander").trim(), "0");
+    lab.finish();
+}
+
+#[test]
 fn random_damage_is_repaired() {
     let lab = damageable("damage");
     let seed = std::env::var("WEFT_SEED").map_or(29, |seed| seed.parse().unwrap());
