@@ -10,6 +10,7 @@ pub mod command;
 mod confined;
 mod conflicts;
 pub mod conntrack;
+mod conntrack_usage;
 pub mod container_dns;
 pub mod container_networks;
 mod container_subnets;

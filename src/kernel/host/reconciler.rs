@@ -23,7 +23,7 @@ use super::new_bridges::{self, Bridges};
 use super::refused_clients::RefusedClients;
 use super::steering::SteeringRules;
 use super::table::TableState;
-use super::{Host, HostError, input_gate, nft, sysctl};
+use super::{Host, HostError, conntrack_usage, input_gate, nft, sysctl};
 
 /// Interval of the comparison of links and routes in the absence of notifications.
 const RESYNC: Duration = Duration::from_secs(30);
@@ -61,6 +61,8 @@ pub enum Part {
     EndpointView,
     /// Clients that a setting keeps out. Reported, never changed.
     RefusedClients,
+    /// The room in the conntrack table. Reported, never changed.
+    Conntrack,
 }
 
 /// The result of one pass.
@@ -283,6 +285,7 @@ impl Reconciler {
         }
         if let Some(host) = host {
             self.watch_counters(host, changes.foreign, &mut outcome);
+            outcome.record(Part::Conntrack, conntrack_usage::problem(), None);
         }
 
         let problem = self

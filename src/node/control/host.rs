@@ -502,7 +502,8 @@ impl HostNetwork {
                     | Part::Firewall
                     | Part::Neighbors
                     | Part::EndpointView
-                    | Part::RefusedClients,
+                    | Part::RefusedClients
+                    | Part::Conntrack,
                     _,
                 ) => Subject::Part(*part),
             };

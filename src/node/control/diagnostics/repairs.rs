@@ -30,7 +30,7 @@ impl Repaired {
         match self {
             Self::Part(Part::Interface | Part::DnsDevice) => "interface",
             Self::Part(Part::Routes | Part::Conflicts) => "routes",
-            Self::Part(Part::Sysctls) => "sysctls",
+            Self::Part(Part::Sysctls | Part::Conntrack) => "sysctls",
             Self::Part(
                 Part::Table | Part::Neighbors | Part::EndpointView | Part::RefusedClients,
             ) => "nftables",
