@@ -17,7 +17,7 @@ use super::{
     confined, detour, firewall_drops, floating, guest_ports, input_gate, invalid_packets, leaving,
     link_local, local_sockets, nat, neighbor_guard, new_addresses, new_bridges, other_loopbacks,
     plaintext_guard, private_link, refused_clients, segment_size, site_ports, source_validation,
-    subnet_members, transit, tunnel_guard,
+    subnet_members, transit, tunnel_guard, unused_addresses,
 };
 
 /// The [planned state](plan::outputs::host::HostState) that has been applied so far, with the parts that
@@ -148,7 +148,8 @@ pub(super) fn script(
     let members = members.unwrap_or_default();
 
     let transit = transit::rules(transit, host.interface);
-    let checks = [transit, leaving, link_local, sources, invalid, bridges, view].concat();
+    let unused = table.host.as_ref().map(unused_addresses::rules).unwrap_or_default();
+    let checks = [transit, unused, leaving, link_local, sources, invalid, bridges, view].concat();
     let checks = firewall_drops::rules(&host, &checks);
     let exempt =
         table.host.iter().filter(|host| !host.masqueraded.is_empty()).flat_map(|host| &host.exempt);

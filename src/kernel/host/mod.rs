@@ -66,6 +66,7 @@ mod tunnel_guard;
 pub mod tx_drops;
 mod udp_peers;
 mod unpublished;
+mod unused_addresses;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -29,9 +29,7 @@ impl ClosedRanges {
         }
 
         let shared = &draft.host.subnets.shared;
-        let is_routed = |range: &IpNetwork| !shared.iter().any(|own| overlaps(own.address, *range));
-        let pools = draft.state.pools().iter().flat_map(|(_, pool)| &pool.addresses);
-        let pools = Vec::from_iter(pools.flat_map(AddressRange::networks).filter(is_routed));
+        let pools = routed_pools(draft);
         let of_nodes = Vec::from_iter(addresses.local_ranges.iter().copied());
 
         let is_inside =
@@ -45,6 +43,15 @@ impl ClosedRanges {
 
         Self { pools, of_nodes, exceptions }
     }
+}
+
+/// Returns the ranges of the pools that lie on none of the host's networks.
+pub(super) fn routed_pools(draft: &Draft<'_>) -> Vec<IpNetwork> {
+    let shared = &draft.host.subnets.shared;
+    let is_routed = |range: &IpNetwork| !shared.iter().any(|own| overlaps(own.address, *range));
+
+    let pools = draft.state.pools().iter().flat_map(|(_, pool)| &pool.addresses);
+    pools.flat_map(AddressRange::networks).filter(is_routed).collect()
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use ipnetwork::IpNetwork;
 use overlay::alias::{is_alias, is_private};
 use vswitch::tables::Awaited;
 
-use super::closed_ranges::ClosedRanges;
+use super::closed_ranges::{self, ClosedRanges};
 use super::neighbor_guard::NeighborGuard;
 use super::unpublished::Unpublished;
 use super::{container_subnets, kube_proxy, missed_rule};
@@ -148,6 +148,8 @@ pub struct TableHost {
     pub encrypted_beyond: Option<Vec<IpNetwork>>,
     /// The LoadBalancer pools that such packets must not follow the host's routes to.
     pub closed_ranges: ClosedRanges,
+    /// The LoadBalancer pools that a router may send here as a whole. The host must not return their unused addresses.
+    pub routed_pools: Vec<IpNetwork>,
     /// Whether the eBPF programs run.
     pub has_fast_path: bool,
     /// What the host must send to the switch instead of routing it.
@@ -413,6 +415,7 @@ impl TableHost {
             beside_tunnel: beside_tunnel.collect(),
             encrypted_beyond: draft.requires_encryption().then(unencrypted),
             closed_ranges: ClosedRanges::plan(draft, addresses),
+            routed_pools: closed_ranges::routed_pools(draft),
             has_fast_path: draft.host.has_fast_path,
             detour: Detour::of(draft, addresses, paths),
             own_addresses: own_addresses.filter(|own| draft.host.addresses.contains(own)).collect(),

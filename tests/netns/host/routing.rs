@@ -1,7 +1,10 @@
 //! Weft beside the routes and routing tables of other programs.
 
+use lab::WORLD;
+
 use super::{assert_no_problems, assert_recovers, cluster, on_node};
-use crate::common::{eventually, wait_for_problem};
+use crate::common::service::udp_socket;
+use crate::common::{SYSCTL, eventually, nft, require_programs, run, wait_for_problem};
 
 #[test]
 fn the_table_of_a_vpn_takes_no_part_of_the_ranges() {
@@ -38,5 +41,32 @@ fn a_conflict_is_found_among_more_changes_than_the_kernel_reports() {
 
     on_node(&lab, "ip route del 10.96.5.0/24");
     assert_no_problems(&lab);
+    lab.finish();
+}
+
+#[test]
+fn a_router_does_not_get_an_unused_address_of_a_pool_back() {
+    require_programs(&[SYSCTL]);
+    let lab = cluster("pool-loop", "[pools.routed]\naddresses = ['198.51.100.0/29']\n");
+    let [node, router] = ["n1", WORLD].map(|place| lab.namespace(place).unwrap());
+    run(&router, "ip route add 198.51.100.0/28 via 192.168.77.1");
+    on_node(&lab, "sysctl -w net.ipv4.ip_forward=1");
+
+    let chain =
+        "type filter hook postrouting priority 0; ip daddr 198.51.100.0/28 add @sent { ip daddr };";
+    let set = "set sent { type ipv4_addr; flags dynamic; }";
+    nft(&node, &format!("table ip watch {{ {set}; chain out {{ {chain} }}; }}"));
+
+    let send = |host: u8| {
+        let socket = udp_socket(&router, ([198, 51, 100, host], 9).into()).unwrap();
+        socket.send(b"scan").unwrap();
+    };
+    let returned = || on_node(&lab, "nft list set ip watch sent");
+    eventually("the host returns an address beside the pool", || {
+        send(5);
+        send(9);
+        returned().contains("198.51.100.9")
+    });
+    assert!(!returned().contains("198.51.100.5"));
     lab.finish();
 }
