@@ -9,6 +9,7 @@ use aya::programs::LinkOrder;
 use cni::link::{Difference, Link, LinkError, Netlink, Pair, is_host_off, keep_host_off};
 use conf::NodeConfig;
 
+use super::features::has_tcx;
 use super::programs::{Hook, Programs};
 use super::tcx::{self, TcxLink};
 
@@ -197,7 +198,7 @@ impl Devices {
         underlay: Option<&Link>,
         attachment: Attachment,
     ) -> Result<()> {
-        let is_filter = attachment != Attachment::WhileRunning || !tcx::is_available();
+        let is_filter = attachment != Attachment::WhileRunning || !has_tcx();
         self.underlay_link = None;
         self.has_underlay_filter = is_filter && underlay.is_some();
         self.own.retain(|_, device| device.hook != Hook::Underlay);
@@ -397,7 +398,7 @@ impl OwnDevice {
         };
         if is_behind {
             ensure!(
-                tcx::is_available(),
+                has_tcx(),
                 "{name} has a tc filter of another program, which may keep packets from Weft's. \
                  Remove it, or use Linux 6.6 or later"
             );

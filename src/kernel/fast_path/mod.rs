@@ -24,6 +24,7 @@ mod counters;
 mod devices;
 mod direct;
 mod dry_run;
+mod features;
 mod flows;
 mod frontends;
 mod host_routes;

@@ -7,7 +7,6 @@ use std::{fmt, io};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use aya::maps::{Array, HashMap, Map, MapData, PerCpuArray};
 use aya::programs::SchedClassifier;
-use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfLoader, VerifierLogLevel};
 use vswitch::flows::{Meter, Openers};
 
@@ -19,6 +18,7 @@ use super::affinity::Sessions;
 use super::cache::Cache;
 use super::capacities::Capacities;
 use super::connections::{CONNECTION_WORDS, Connections, USAGE_WORDS};
+use super::features::has_local_tunnel_address;
 use super::flows::FlowCache;
 use super::frontends::Frontends;
 use super::mapped::Mapped;
@@ -135,9 +135,6 @@ impl Loaded {
         predecessor: Option<u32>,
     ) -> Result<Self> {
         ensure!(cfg!(target_endian = "little"), "the eBPF programs need a little-endian CPU");
-        // Older kernels do not report the outer destination address of a tunnel packet.
-        let version = KernelVersion::current().map_err(|error| anyhow!("{error}"))?;
-        ensure!(version >= KernelVersion::new(5, 19, 0), "the kernel is older than Linux 5.19");
         Self::load(ports_max.into(), has_meter, capacities, predecessor).map_err(|error| {
             let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
             match causes.any(|cause| cause.raw_os_error() == Some(libc::EPERM)) {
@@ -153,6 +150,11 @@ impl Loaded {
         capacities: Capacities,
         predecessor: Option<u32>,
     ) -> Result<Self> {
+        ensure!(
+            has_local_tunnel_address()?,
+            "the kernel does not report the local address of a tunnel packet, as Linux does from 5.19"
+        );
+
         let mut object = EbpfLoader::new()
             .btf(None)
             .verifier_log_level(VerifierLogLevel::DEBUG)

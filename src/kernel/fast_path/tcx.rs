@@ -14,8 +14,8 @@ use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
 use anyhow::{Context as _, Result};
 use aya::programs::tc::{SchedClassifierLink, TcAttachOptions};
 use aya::programs::{LinkOrder, ProgramInfo, SchedClassifier, TcAttachType};
-use aya::util::KernelVersion;
 
+use super::features::has_tcx;
 use super::programs::{Hook, Programs};
 
 const NAME_PREFIX: &str = "weft_";
@@ -52,10 +52,6 @@ impl Attached {
     }
 }
 
-pub(super) fn is_available() -> bool {
-    KernelVersion::current().is_ok_and(|version| version >= KernelVersion::new(6, 6, 0))
-}
-
 /// Lists the tcx programs of a device in the order in which they run.
 pub(super) fn attached(device: &str) -> Result<Vec<Attached>> {
     let name = |info: &ProgramInfo| String::from_utf8_lossy(info.name()).into();
@@ -63,7 +59,7 @@ pub(super) fn attached(device: &str) -> Result<Vec<Attached>> {
 }
 
 fn query(device: &str) -> Result<Vec<ProgramInfo>> {
-    if !is_available() {
+    if !has_tcx() {
         return Ok(Vec::new());
     }
     let (_, programs) = SchedClassifier::query_tcx(device, TcAttachType::Ingress)
