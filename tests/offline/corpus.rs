@@ -52,6 +52,11 @@ fn flow_log() {
 }
 
 #[test]
+fn legacy_matches() {
+    replay("legacy_matches", targets::legacy_matches);
+}
+
+#[test]
 fn docker_nftables() {
     replay("docker_nftables", targets::docker_nftables);
 }

@@ -35,6 +35,7 @@ mod inventory;
 pub(crate) mod ipsec;
 pub mod iptables;
 mod leaving;
+pub mod legacy_matches;
 pub mod link_local;
 mod linked;
 pub mod local_sockets;

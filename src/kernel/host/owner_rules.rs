@@ -6,8 +6,8 @@ use std::io;
 use netlink_packet_core::{NLM_F_DUMP, NlasIterator};
 
 use super::chains::{BaseChain, NFT_MSG_GETRULE, NFTA_RULE_CHAIN, NFTA_TABLE, base_chains};
-use super::iptables::{self, Backend};
 use super::netlink::{Socket, attribute, text};
+use super::{iptables, legacy_matches};
 
 const NFTA_RULE_EXPRESSIONS: u16 = 4;
 const NFTA_EXPR_NAME: u16 = 1;
@@ -19,6 +19,9 @@ const NFT_META_SKUID: u8 = 10;
 const NFT_META_SKGID: u8 = 11;
 const NFT_META_CGROUP: u8 = 23;
 const NFT_SOCKET_CGROUPV2: u8 = 3;
+
+/// The match extensions of iptables that concern a process.
+const OWNER_MATCHES: [&str; 2] = ["owner", "cgroup"];
 
 /// Tunnel packets are not tracked, so NAT rules do not count.
 pub(super) fn exist(nftables: Option<&mut Socket>, is_ipv4: bool) -> io::Result<bool> {
@@ -38,10 +41,8 @@ pub(super) fn exist(nftables: Option<&mut Socket>, is_ipv4: bool) -> io::Result<
         })?;
     }
     for table in iptables::legacy_tables(is_ipv4).iter().filter(|table| *table != "nat") {
-        let listing = Backend::legacy(is_ipv4).save(table)?;
-        is_found |= listing.is_none_or(|listing| {
-            listing.contains(" -m owner ") || listing.contains(" -m cgroup ")
-        });
+        let matches = legacy_matches::read(is_ipv4, table)?;
+        is_found |= OWNER_MATCHES.iter().any(|name| matches.contains(*name));
     }
     Ok(is_found)
 }
@@ -62,7 +63,9 @@ fn may_apply(chains: &[BaseChain], family: u8, rule: &[u8]) -> bool {
 fn matches_owner(expression: &[u8]) -> bool {
     let field = |kind| attribute(attribute(expression, NFTA_EXPR_DATA)?, kind);
     match text(attribute(expression, NFTA_EXPR_NAME)) {
-        Some("match") => matches!(text(field(NFTA_MATCH_NAME)), Some("owner" | "cgroup")),
+        Some("match") => {
+            text(field(NFTA_MATCH_NAME)).is_some_and(|name| OWNER_MATCHES.contains(&name))
+        }
         Some("meta") => matches!(
             field(NFTA_META_KEY),
             Some([0, 0, 0, NFT_META_SKUID | NFT_META_SKGID | NFT_META_CGROUP])

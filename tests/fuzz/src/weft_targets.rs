@@ -143,6 +143,11 @@ pub fn docker_nftables(input: &[u8]) {
     kernel::host::docker_nftables::fuzz(input);
 }
 
+/// Parses a table of legacy iptables, as the kernel returns it.
+pub fn legacy_matches(input: &[u8]) {
+    kernel::host::legacy_matches::fuzz(input);
+}
+
 /// Parses the listing of the iptables table `filter`.
 pub fn input_rules(input: &[u8]) {
     kernel::host::iptables::input_rules::fuzz(input);

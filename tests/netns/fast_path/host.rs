@@ -182,6 +182,21 @@ fn a_host_that_marks_by_owner_sends_from_the_daemons_socket() {
     lab.finish();
 }
 
+#[test]
+fn legacy_rules_send_packets_through_the_daemons_socket_only_if_they_match_an_owner() {
+    require_programs(&[("iptables-legacy", "iptables")]);
+    let lab = cluster("legacy-owner", "");
+    on_n1(&lab, "iptables-legacy -t mangle -A OUTPUT -m comment --comment owner -j ACCEPT");
+    on_n1(&lab, "iptables-legacy -t mangle -A OUTPUT -p udp --dport 9 -m owner --uid-owner 0");
+    eventually("n1 uses the switch", || status(&lab, "n1").userspace_nodes == ["n2"]);
+    let obstacle = status(&lab, "n1").bypass_obstacle.unwrap();
+    assert!(obstacle.contains("matches an owner"), "{obstacle}");
+
+    on_n1(&lab, "iptables-legacy -t mangle -D OUTPUT 2");
+    eventually("n1 returns", || status(&lab, "n1").userspace_nodes.is_empty());
+    lab.finish();
+}
+
 /// RFC 7348, section 5, recommends source ports from 49152.
 #[test]
 fn the_vxlan_device_uses_high_source_ports_and_the_hosts_marks_stay_outside_pods() {
