@@ -8,6 +8,7 @@ use api::LeasePhase;
 use conf::NodeConfig;
 use conf::cluster::parse::parse;
 use conf::cluster::{Change, ClusterState};
+use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use overlay::subnet::{Claim, Lease, Member, MemberState, Profile, SubnetMap};
 use overlay::underlay::Underlay;
@@ -39,6 +40,7 @@ pub(crate) struct Node {
     state: ClusterState,
     compiled: Compiler,
     plan: Plan,
+    pub(crate) subnets: Vec<IpNetwork>,
     pub(crate) now: Instant,
     pub(crate) unix_s: u64,
     pub(crate) run: Run,
@@ -73,6 +75,7 @@ impl Node {
             gossip: Arc::default(),
             state,
             plan: Plan::default(),
+            subnets: vec!["10.244.1.0/24".parse().unwrap()],
             now,
             unix_s: 0,
             run: Run::new(false, now),
@@ -151,7 +154,7 @@ impl Node {
             identity: &self.identity,
             run: self.run,
             unix_s: self.unix_s,
-            lease: HeldLease::new(&["10.244.1.0/24".parse().unwrap()]),
+            lease: HeldLease::new(&self.subnets),
             phase: self.phase,
             gossip: &self.gossip,
             attributes: &self.attributes,

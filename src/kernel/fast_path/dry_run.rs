@@ -7,6 +7,7 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, ensure};
 use aya::programs::{TestRun as _, TestRunOptions};
 use plan::outputs::kernel::KernelRoutes;
+use plan::outputs::ruleset::source_validation::VALIDATED;
 use vswitch::flows::FlowTable;
 use vswitch::mac::Mac;
 use vswitch::port::PortIx;
@@ -20,7 +21,6 @@ use super::observer::Observer;
 use super::programs::{Hook, Loaded, Maps, Programs};
 use super::routes::{Paths, Routes};
 use super::shared::Answers;
-use crate::host::source_validation::VALIDATED;
 
 /// The interface index of a test run: that of the loopback device.
 const LOOPBACK: u32 = 1;

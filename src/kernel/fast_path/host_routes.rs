@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
+use plan::outputs::ruleset::local_sockets::DNS_PORT;
 use vswitch::pipeline::cache::frontends::Client;
 use vswitch::pipeline::cache::zones::{self, NodeAddress};
 use vswitch::port::PortIx;
 use vswitch::tables::{self, Tables};
 
 use super::abi::{self, Host, Route, kind, traits};
-use crate::host::local_sockets::DNS_PORT;
 
 /// Returns the route of an external address.
 fn external(tables: &Tables) -> Route {

@@ -7,9 +7,9 @@ use std::path::Path;
 
 use anyhow::Result;
 use cni::link::Netlink;
+use plan::outputs::ruleset::Ip;
 
 use super::container_subnets::chain;
-use super::nft::family;
 
 /// An address on a bridge, and what replaces it on one of Weft's interfaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub fn find(path: &Path, own: &[IpAddr]) -> Result<Vec<BridgeSource>> {
 pub(super) fn rules<'a>(sources: impl Iterator<Item = &'a BridgeSource>) -> String {
     let mut rules = String::new();
     for BridgeSource { address, interface, pod_address } in sources {
-        let ip = family(&(*address).into());
+        let ip = Ip::of(*address);
         rules += &format!("oif {interface} {ip} saddr {address} snat {ip} to {pod_address}\n");
     }
     if rules.is_empty() {

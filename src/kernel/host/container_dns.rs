@@ -7,10 +7,11 @@ use std::num::NonZeroU32;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use plan::outputs::ruleset::Ip;
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt, SeedableRng};
 
-use super::nft::{self, Error, family};
+use super::nft::{self, Error};
 
 /// The address of Docker's embedded resolver.
 pub const EMBEDDED: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
@@ -114,7 +115,7 @@ pub fn stop_intercepting() -> Result<(), Error> {
 /// They are dropped in a family that it lacks.
 pub fn redirect(index: u32, servers: &[IpAddr], cluster: &[IpAddr]) -> Result<(), Error> {
     let rules = String::from_iter(servers.iter().map(|server| {
-        let ip = family(&(*server).into());
+        let ip = Ip::of(*server);
         let target = cluster.iter().find(|address| address.is_ipv4() == server.is_ipv4());
         let action = target
             .map_or_else(|| "counter drop".to_owned(), |target| format!("dnat {ip} to {target}"));
@@ -161,9 +162,11 @@ pub fn hide_nxdomain(interface: &str, servers: &[IpAddr], names: Names<'_>) -> R
         OFFSETS
             .map(|offset| format!("@th,{},{} 0x{pattern} {inside}\n", offset * 8, end.len() * 8)),
     );
-    let responses = String::from_iter(servers.iter().map(|server| {
-        format!("{} saddr {server} {NXDOMAIN} goto search\n", family(&(*server).into()))
-    }));
+    let responses = String::from_iter(
+        servers
+            .iter()
+            .map(|server| format!("{} saddr {server} {NXDOMAIN} goto search\n", Ip::of(*server))),
+    );
     let table = table_of(interface);
     let script = format!(
         "table inet {table}\ndelete table inet {table}\ntable inet {table} {{\n\

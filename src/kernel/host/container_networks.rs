@@ -7,13 +7,13 @@ use cni::link::{ExistingInterface, bypass_vpn};
 use cni::netns;
 use ipnetwork::IpNetwork;
 use plan::compile::container_view::InterfaceView;
+use plan::outputs::ruleset::Ip;
 
 use super::bridge_sources::{self, BridgeSource};
 use super::container_subnets::{self, chain};
-use super::features::{refuses_rewrites, without_rewrites};
-use super::member_maps::MemberMaps;
 pub use super::netlink::RouteMonitor;
 use super::netlink::{Family, NFT_MSG_GETRULE, NftMonitor};
+use super::rewrites::{refuses_rewrites, without_rewrites};
 use super::{nft, udp_peers};
 
 const TABLE: &str = "weft-networks";
@@ -141,7 +141,8 @@ fn udp_replies(interfaces: &[InterfaceView]) -> String {
     let mut output = String::new();
     let mut streaming = String::new();
     for address in interfaces.iter().flat_map(|view| &view.addresses) {
-        let MemberMaps { ip, kind } = MemberMaps::of_family(address.is_ipv4());
+        let ip = Ip::new(address.is_ipv4());
+        let kind = ip.address_type();
         let set = format!("clients_{}", address.to_string().replace(['.', ':'], "_"));
         let of_request = format!("{ip} saddr . udp sport . udp dport");
         let of_reply = format!("{ip} daddr . udp dport . udp sport");

@@ -1,6 +1,6 @@
 //! The nftables rules that give a container the addresses of its networks' subnets.
 //!
-//! Those addresses exist only in the containers and [their host](super::subnet_members), so two networks may
+//! Those addresses exist only in the containers and their host, so two networks may
 //! use the same ones. The switch and its policies see only pod addresses. NAT translates each connection,
 //! so one that began before its peer was known keeps working.
 //!
@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use plan::compile::container_view::{InterfaceView, MemberAddress, NodePorts, by_real};
+use plan::outputs::ruleset::{Ip, member_maps};
 
 pub(super) use self::own::own_rules;
-use super::member_maps::{MemberMaps, elements};
-use super::nft::{family, list};
+use super::nft::list;
 
 /// The rules of each chain.
 #[derive(Default)]
@@ -54,9 +54,9 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
     for view in interfaces {
         rules.translate_added(view);
     }
-    for is_ipv4 in [true, false] {
-        rules.show_members(interfaces, is_ipv4);
-        rules.wait_for_members(MemberMaps::of_family(is_ipv4));
+    for ip in Ip::ALL {
+        rules.show_members(interfaces, ip);
+        rules.wait_for_members(ip);
     }
     rules.answer_from_afar(interfaces);
     for view in interfaces {
@@ -97,38 +97,38 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
 
 impl Rules {
     /// Adds the rules that show the other members of one family, and restore their pod addresses.
-    fn show_members(&mut self, interfaces: &[InterfaceView], is_ipv4: bool) {
-        let maps = MemberMaps::of_family(is_ipv4);
-        let MemberMaps { ip, kind } = maps;
+    fn show_members(&mut self, interfaces: &[InterfaceView], ip: Ip) {
+        let kind = ip.address_type();
         let mut others = by_real(interfaces.iter().flat_map(other_members));
-        others.retain(|real, _| real.is_ipv4() == is_ipv4);
+        others.retain(|real, _| Ip::of(*real) == ip);
         let mut pods = BTreeMap::from_iter(others.iter().map(|(real, fixed)| (fixed, real)));
         let added = interfaces.iter().flat_map(|view| &view.added);
         pods.extend(added.filter(|(_, real)| others.contains_key(real)));
 
         let members = elements(pods.keys().map(ToString::to_string));
-        self.sets += &maps.definitions(&others, pods);
+        self.sets.extend(member_maps::sets(ip, &others, pods).map(|set| set.to_string()));
         self.sets += &format!("set members_{ip} {{ type {kind}; {members} }}\n");
 
-        let restore_source = maps.restore("saddr");
-        self.show_source += &maps.show("saddr");
+        let restore_source = member_maps::restore(ip, "saddr").to_string();
+        self.show_source += &member_maps::show(ip, "saddr").to_string();
         self.restore_input += &restore_source;
-        self.show_destination += &maps.show("daddr");
+        self.show_destination += &member_maps::show(ip, "daddr").to_string();
         self.unknown += &format!("{ip} daddr @members_{ip} accept\n");
 
         // Members are neighbors, which eBGP checks by the TTL. Between two nodes, the switches take 2 from it.
-        let ttl = if is_ipv4 { "ip ttl" } else { "ip6 hoplimit" };
+        let ttl = if ip == Ip::V4 { "ip ttl" } else { "ip6 hoplimit" };
         self.show_output += &format!("{ip} daddr @members_{ip} {ttl} < 3 {ttl} set 3\n");
         self.show_source += &format!("{ip} saddr @members_{ip} {ttl} >= 253 {ttl} set 255\n");
 
         // A member that this container forwards for keeps the address that it shows.
         self.from_own += &format!("{ip} saddr @members_{ip} snat {ip} to {ip} saddr\n");
-        self.restore += &maps.restore("daddr");
+        self.restore += &member_maps::restore(ip, "daddr").to_string();
         self.restore += &format!("ct direction original ct status & snat == 0 {restore_source}");
         self.restore += &format!("ct direction reply ct status & dnat == 0 {restore_source}");
 
-        self.record_redirected += &maps.record_redirected(&format!("@members_{ip}"));
-        self.before_conntrack += &maps.show_redirected();
+        self.record_redirected +=
+            &member_maps::record_redirected(ip, &format!("@members_{ip}")).to_string();
+        self.before_conntrack += &member_maps::show_redirected(ip).to_string();
     }
 
     /// Adds the NAT for one network.
@@ -136,7 +136,7 @@ impl Rules {
         self.pass_gateway_ports(view);
 
         for (fixed, real) in &view.fixed {
-            let ip = family(&(*fixed).into());
+            let ip = Ip::of(*fixed);
             if view.addresses.contains(real) {
                 self.add_own(view, *fixed, *real);
                 continue;
@@ -151,7 +151,7 @@ impl Rules {
         }
 
         for subnet in &view.subnets {
-            let ip = family(subnet);
+            let ip = Ip::of(*subnet);
             self.unknown +=
                 &format!("oifname != \"lo\" ct state new {ip} daddr {subnet} goto absent_{ip}\n");
         }
@@ -159,7 +159,8 @@ impl Rules {
 
     /// Adds the chain for an address that no member has. The client retransmits until its owner is known,
     /// and gets an error after 3 s, as when ARP goes unanswered.
-    fn wait_for_members(&mut self, MemberMaps { ip, kind }: MemberMaps) {
+    fn wait_for_members(&mut self, ip: Ip) {
+        let kind = ip.address_type();
         let set = format!("type {kind} . inet_service; flags dynamic,timeout");
         let flow = format!("{ip} daddr . th sport");
         self.sets += &format!(
@@ -182,7 +183,7 @@ impl Rules {
         }
 
         for (gateway, ports) in by_gateway {
-            let ip = family(&gateway.into());
+            let ip = Ip::of(gateway);
             let ports = list(ports);
             let rule =
                 format!("{ip} daddr {gateway} meta l4proto . th dport {{ {ports} }} accept\n");
@@ -193,7 +194,7 @@ impl Rules {
 
     /// The host sends from its address in the pod subnet, which is the same for all networks.
     fn translate_host(&mut self, view: &InterfaceView, fixed: IpAddr) {
-        let ip = family(&fixed.into());
+        let ip = Ip::of(fixed);
         let of_family =
             |all: &[IpAddr]| all.iter().copied().find(|it| it.is_ipv4() == fixed.is_ipv4());
 
@@ -221,7 +222,7 @@ fn from_foreign_sources(interfaces: &[InterfaceView], rules: &str) -> String {
 
     let fixed = interfaces.iter().flat_map(InterfaceView::own_addresses).map(|own| own.fixed);
     let own = interfaces.iter().flat_map(|view| view.addresses.clone()).chain(fixed);
-    let exempt = own.map(|own| format!("{} saddr {own} return\n", family(&own.into())));
+    let exempt = own.map(|own| format!("{} saddr {own} return\n", Ip::of(own)));
     String::from_iter(exempt) + rules
 }
 
@@ -231,4 +232,9 @@ fn other_members(view: &InterfaceView) -> impl Iterator<Item = MemberAddress> {
 
 pub(super) fn chain(name: &str, kind: &str, rules: &str) -> String {
     format!("chain {name} {{\ntype {kind}; policy accept;\n{rules}}}\n")
+}
+
+fn elements(items: impl Iterator<Item = String>) -> String {
+    let items = list(items);
+    if items.is_empty() { items } else { format!("elements = {{ {items} }};") }
 }

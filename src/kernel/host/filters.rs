@@ -3,17 +3,18 @@
 use std::io;
 
 use netlink_packet_core::NLM_F_DUMP;
+use plan::outputs::ruleset::stage;
 
 use super::chains::{BaseChain, NFT_MSG_GETRULE, NFTA_RULE_CHAIN, NFTA_TABLE, base_chains};
 use super::netlink::{Family, Socket, encode};
-use super::{host_guard, neighbor_guard, nft};
+use super::{host_guard, nft};
 
 /// The nftables tables of container runtimes and kube-proxy, whose rules concern their own bridges
 /// and Service addresses.
 const HARMLESS_TABLES: [&str; 3] = ["docker-bridges", "netavark", "kube-proxy"];
 
 /// A chain that the table of every Weft network has. An operator's table may have a similar name.
-const WEFTS_CHAIN: &str = "untracked_in";
+const WEFTS_CHAIN: &str = stage::UNTRACKED_IN.name;
 
 /// The iptables chains that a tunnel packet passes, and their tables. Tunnel packets are not
 /// tracked, so no NAT rule applies to them.
@@ -50,8 +51,8 @@ pub(super) fn foreign(
         let is_wefts = *family == Family::Inet as u8
             && table.split('-').next() == Some(nft::TABLE)
             && wefts_tables.contains(table);
-        let is_guard =
-            (table == nft::TABLE && name == neighbor_guard::GUARD) || host_guard::is_guard(table);
+        let is_guard = (table == nft::TABLE && name == stage::NEIGHBOR_GUARD.name)
+            || host_guard::is_guard(table);
         if is_wefts || is_guard || HARMLESS_TABLES.contains(&table.as_str()) {
             continue;
         }

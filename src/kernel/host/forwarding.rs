@@ -11,6 +11,7 @@ use std::path::Path;
 
 use cni::link::{LinkError, Netlink, Sysctl, set_sysctl};
 use plan::outputs::host::Sysctls;
+use plan::outputs::ruleset::transit::{Closed, Transit};
 
 use super::subnets::is_runtime_bridge;
 
@@ -25,43 +26,26 @@ const BY_WEFT: &str = "3";
 const LOOKUPS_V4: Sysctl<'static> = Sysctl::Ipv4 { ifname: "lo", key: "forwarding" };
 const LOOKUPS_V6: Sysctl<'static> = Sysctl::Ipv6 { ifname: "lo", key: "forwarding" };
 
-/// The interfaces whose packets the host would not forward without Weft.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) enum Closed {
-    #[default]
-    None,
-    Only(String),
-    AllExcept(BTreeSet<String>),
-}
+/// Returns the interfaces whose packets the host would not forward without Weft.
+pub(super) fn transit(sysctls: &Sysctls) -> Result<Transit, LinkError> {
+    let is_closed = |setting: Sysctl<'_>| setting.get().is_some_and(|it| !is_foreign(&it));
 
-/// Those interfaces for each family. They are the same before and after [`enable`].
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Transit {
-    pub(super) ipv4: Closed,
-    pub(super) ipv6: Closed,
-}
+    let ipv4 = if is_closed(Family::Ipv4.global()) {
+        Closed::AllExcept(Family::Ipv4.foreign_interfaces()?)
+    } else {
+        let underlay = sysctls.underlay.clone();
+        let underlay = underlay.filter(|name| is_closed(Family::Ipv4.of_interface(name)));
+        underlay.map_or(Closed::None, Closed::Only)
+    };
 
-impl Transit {
-    pub(super) fn read(sysctls: &Sysctls) -> Result<Self, LinkError> {
-        let is_closed = |setting: Sysctl<'_>| setting.get().is_some_and(|it| !is_foreign(&it));
+    let global = Family::Ipv6.global();
+    let ipv6 = if is_own(global) || (sysctls.ipv6 && is_closed(global)) {
+        Closed::AllExcept(Family::Ipv6.foreign_interfaces()?)
+    } else {
+        Closed::None
+    };
 
-        let ipv4 = if is_closed(Family::Ipv4.global()) {
-            Closed::AllExcept(Family::Ipv4.foreign_interfaces()?)
-        } else {
-            let underlay = sysctls.underlay.clone();
-            let underlay = underlay.filter(|name| is_closed(Family::Ipv4.of_interface(name)));
-            underlay.map_or(Closed::None, Closed::Only)
-        };
-
-        let global = Family::Ipv6.global();
-        let ipv6 = if is_own(global) || (sysctls.ipv6 && is_closed(global)) {
-            Closed::AllExcept(Family::Ipv6.foreign_interfaces()?)
-        } else {
-            Closed::None
-        };
-
-        Ok(Self { ipv4, ipv6 })
-    }
+    Ok(Transit { ipv4, ipv6 })
 }
 
 /// Returns the settings that must not be 0. Network managers reset those of single interfaces.

@@ -9,6 +9,8 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use plan::outputs::ruleset::Ruleset;
+
 use super::netlink::{Family, NFT_MSG_GETCHAIN, NFT_MSG_GETOBJ, NftMonitor, attribute, text};
 
 const NFT_MSG_GETSET: u16 = 10 << 8 | 10;
@@ -62,10 +64,10 @@ impl Inventory {
         Ok(Self { objects, counter_handles })
     }
 
-    /// Returns the commands that prepare `table` for `script`, which declares all of its contents.
+    /// Returns the commands that prepare `table` for `ruleset`.
     /// Dynamic sets keep their elements, and counters restart from zero.
-    pub(super) fn clearing(&self, table: &str, script: &str) -> String {
-        let declared = declarations(script);
+    pub(super) fn clearing(&self, table: &str, ruleset: &Ruleset) -> String {
+        let declared = declarations(ruleset);
         let mut commands = format!("table inet {table}\nflush table inet {table}\n");
 
         // Another program may have chosen the name of an undeclared object, so its handle is used.
@@ -97,21 +99,16 @@ struct Declaration<'a> {
     name: &'a str,
 }
 
-/// Returns the chains, sets and maps that one of Weft's own scripts declares.
-fn declarations(script: &str) -> BTreeSet<Declaration<'_>> {
-    let words = Vec::from_iter(script.split_whitespace());
-    let mut declared = BTreeSet::new();
-    for window in words.windows(4) {
-        let declaration = match *window {
-            ["chain", name, "{", "type"] => Declaration { kind: Kind::BaseChain, name },
-            ["chain", name, "{", _] => Declaration { kind: Kind::RegularChain, name },
-            ["set", name, "{", "type"] => Declaration { kind: Kind::Set, name },
-            ["map", name, "{", "type"] => Declaration { kind: Kind::Map, name },
-            _ => continue,
-        };
-        declared.insert(declaration);
-    }
-    declared
+fn declarations(ruleset: &Ruleset) -> BTreeSet<Declaration<'_>> {
+    let chains = ruleset.chains.iter().map(|chain| Declaration {
+        kind: if chain.stage.is_some() { Kind::BaseChain } else { Kind::RegularChain },
+        name: &chain.name,
+    });
+    let sets = ruleset.sets.iter().map(|set| Declaration {
+        kind: if set.is_map() { Kind::Map } else { Kind::Set },
+        name: &set.name,
+    });
+    chains.chain(sets).collect()
 }
 
 fn chain(attributes: &[u8]) -> Option<Object> {

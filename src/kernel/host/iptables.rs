@@ -30,7 +30,7 @@ pub(super) use self::rule::COMMENT_PREFIX;
 use self::rule::{Comparison, Rule};
 pub use self::user_rules::UserRules;
 use super::netlink::{Family, NftMonitor};
-use super::{command, docker_nftables, input_gate};
+use super::{command, docker_nftables, input_chains};
 
 /// How long `iptables` may be idle, and the part of that that may be spent waiting for its lock.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -102,7 +102,7 @@ impl AcceptRules {
             user_rules.has_docker_ipv6 = nft.has_table(Family::Ipv6, docker_nftables::TABLE)?;
 
             for is_ipv4 in [true, false] {
-                let has_chain = input_gate::has_chain(is_ipv4)?;
+                let has_chain = input_chains::has_chain(is_ipv4)?;
                 user_rules.with_input_chain.extend(has_chain.then_some(is_ipv4));
                 user_rules.closes_ipv6_ports |= has_chain && !is_ipv4 && self.interface.is_some();
             }

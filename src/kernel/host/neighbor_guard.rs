@@ -1,25 +1,13 @@
-//! The nftables rules of the [`NeighborGuard`].
-//!
-//! Only the egress hook of a `netdev` table sees the destination's MAC address, and by then masquerading
-//! has hidden that a pod has sent the packet. The `inet` table therefore tags its priority.
+//! The `netdev` table of the [`NeighborGuard`], and the report of its drops.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use ipnetwork::IpNetwork;
 use plan::outputs::neighbor_guard::NeighborGuard;
-use vswitch::mac::Mac;
+use plan::outputs::ruleset::neighbor_guard::ruleset;
 
-use super::firewall_drops::BEFORE_COUNTERS;
 use super::netlink::{Family, NftMonitor};
-use super::nft::{self, TABLE, list};
-
-/// The major part of a tagged priority. The minor part keeps the packet's own.
-const TAG: &str = "7766";
-
-/// The name of the chain and of its counter.
-pub(super) const GUARD: &str = "neighbor_guard";
+use super::nft::{self, TABLE};
 
 /// Gossip announces an address well within this time.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -30,83 +18,16 @@ const EXPIRY: Duration = Duration::from_secs(30);
 /// How long the kernel may keep a node's MAC address for an address that the node has given up.
 const NEIGHBOR_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// Returns the rule that tags the packets from `interface` to `links`.
-pub(super) fn tag(interface: &str, links: &BTreeSet<String>) -> String {
-    quoted(links).map_or_else(String::new, |links| {
-        format!("iifname \"{interface}\" oifname {{ {links} }} meta priority set meta priority | {TAG}:0\n")
-    })
-}
-
-/// Lists interfaces, if there are any. The language has no escape for a quote.
-fn quoted(links: &BTreeSet<String>) -> Option<String> {
-    let usable = links.iter().filter(|name| !name.contains('"'));
-    Some(list(usable.map(|name| format!("\"{name}\"")))).filter(|names| !names.is_empty())
-}
-
 fn removal() -> String {
     format!("table netdev {TABLE}\ndelete table netdev {TABLE}\n")
 }
 
 /// Returns the script that replaces the table, or `None` if there is nothing to do.
 pub(super) fn script(guard: &NeighborGuard, has_table: bool) -> Option<String> {
-    let Some(links) = quoted(&guard.links) else { return has_table.then(removal) };
-
-    // `ether daddr` also tests the input interface, which this hook lacks.
-    let as_number = |mac: &Mac| format!("0x{}", mac.to_string().replace(':', ""));
-    let macs = list(guard.macs.iter().map(as_number));
-    let check = match macs.is_empty() {
-        true => String::new(),
-        false => format!("@ll,0,48 {{ {macs} }} goto to_node\n"),
-    };
-
-    let verdicts = verdicts(guard, "daddr");
-
-    Some(format!(
-        "{}table netdev {TABLE} {{\ncounter {GUARD} {{ }}\nchain to_node {{\n{verdicts}}}\n\
-         chain {GUARD} {{\ntype filter hook egress devices = {{ {links} }} priority filter; policy accept;\n\
-         meta priority & ffff:0 != {TAG}:0 accept\nmeta priority set meta priority & 0:ffff\n{check}}}\n}}\n",
-        removal()
-    ))
-}
-
-/// Returns the chain of the `inet` table that keeps a node's unannounced address from the switch behind `interface`.
-///
-/// The switch would take that host for an external client, and serve a port that it has yet to hear of in plaintext.
-pub(super) fn arrivals(interface: &str, guard: &NeighborGuard) -> String {
-    if guard.macs.is_empty() {
-        return String::new();
+    match ruleset(guard) {
+        Some(ruleset) => Some(removal() + &nft::declaration("netdev", TABLE, &ruleset)),
+        None => has_table.then(removal),
     }
-
-    let macs = list(&guard.macs);
-    let verdicts = verdicts(guard, "saddr");
-    format!(
-        "counter {GUARD} {{ }}\nchain from_node {{\nct direction reply accept\n{verdicts}}}\n\
-         chain {GUARD} {{\ntype filter hook forward priority {BEFORE_COUNTERS}; policy accept;\n\
-         oifname \"{interface}\" ether saddr {{ {macs} }} goto from_node\n}}\n"
-    )
-}
-
-/// Returns the rules that drop a packet with an unannounced address in `field`.
-fn verdicts(guard: &NeighborGuard, field: &str) -> String {
-    let known = Vec::from_iter(guard.known.iter().copied().map(IpNetwork::from));
-    let mut rules = matching(field, &known, "accept");
-    for range in &guard.external {
-        rules += &matching(field, &[*range], "accept");
-    }
-    for network in &guard.networks {
-        rules += &matching(field, &[*network], &format!("counter name {GUARD} drop"));
-    }
-    rules
-}
-
-/// Returns the rules that apply `action` if `field` is in `prefixes`, which must not overlap.
-fn matching(field: &str, prefixes: &[IpNetwork], action: &str) -> String {
-    let rules = ["ip", "ip6"].map(|ip| {
-        let elements = list(prefixes.iter().filter(|prefix| nft::family(prefix) == ip));
-        (!elements.is_empty())
-            .then(|| format!("meta protocol {ip} {ip} {field} {{ {elements} }} {action}\n"))
-    });
-    rules.into_iter().flatten().collect()
 }
 
 /// Removes the table, if it exists.

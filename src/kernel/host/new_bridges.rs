@@ -1,17 +1,9 @@
-//! The nftables chain that closes a new Docker bridge to pods until the [iptables rules](super::iptables) cover it.
-//!
-//! Those follow a few seconds later, and a container with a restart policy starts sooner than that.
+//! Docker's bridges, and which of them the [iptables rules](super::iptables) cover.
 
 use std::collections::BTreeSet;
 
 use cni::link::{LinkError, Netlink};
-use plan::outputs::host::BridgeGuard;
-
-use super::firewall_drops::FORWARD_CHECKS;
-use super::nft::list;
-
-const DEFAULT_BRIDGE: &str = "docker0";
-const BRIDGE_PREFIX: &str = "br-";
+use plan::outputs::ruleset::new_bridges::{BRIDGE_PREFIX, DEFAULT_BRIDGE};
 
 /// Whether a device has a name that Docker gives its bridges.
 pub(super) fn is_named_by_docker(device: &str) -> bool {
@@ -47,24 +39,6 @@ impl Bridges {
     pub(super) fn covered(&self) -> &BTreeSet<String> {
         &self.covered
     }
-}
-
-/// Returns the chains, as part of a table's body.
-pub(super) fn rules(guard: &BridgeGuard, interface: &str) -> String {
-    let covered = list(guard.covered.iter().map(|name| format!("\"{name}\"")));
-    let covered = if covered.is_empty() {
-        String::new()
-    } else {
-        format!("oifname {{ {covered} }} return\n")
-    };
-
-    format!(
-        "chain new_bridge {{\n{covered}ct status dnat return\n\
-         iifname \"{interface}\" counter drop\n}}\n\
-         chain to_bridges {{\noifname \"{DEFAULT_BRIDGE}\" goto new_bridge\n\
-         oifname \"{BRIDGE_PREFIX}*\" goto new_bridge\n}}\n\
-         chain {FORWARD_CHECKS} {{\nct state new jump to_bridges\n}}\n"
-    )
 }
 
 #[cfg(test)]

@@ -14,18 +14,6 @@ const MACS_MAX: usize = 16;
 /// The destination port of the datagram that makes the kernel resolve an address (RFC 863).
 const DISCARD: u16 = 9;
 
-/// The identifier of the pings that look for another machine at a node's address.
-pub const PROBE_ID: u16 = 0x7766;
-
-/// Returns the chain that drops those, as part of a table's body. Unlike ordinary pings, they have no payload.
-pub(super) fn rules() -> String {
-    format!(
-        "chain machine_probes {{\ntype filter hook input priority raw; policy accept;\n\
-         icmp type echo-request icmp id {PROBE_ID} ip length 28 counter drop\n\
-         icmpv6 type echo-request icmpv6 id {PROBE_ID} ip6 length 8 counter drop\n}}\n"
-    )
-}
-
 /// Describes this host, which is attached to `subnets`.
 pub fn read(address: IpAddr, subnets: &[Subnet]) -> Result<PrivateLink> {
     let links = Netlink::open()?.links()?.into_iter();

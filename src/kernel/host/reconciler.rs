@@ -4,26 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use cni::link::{self, HostInterface, LinkError, Netlink};
+use cni::link::{self, HostInterface, LinkError, Netlink, Pair};
 use ipnetwork::IpNetwork;
 use overlay::config::overlaps;
 use plan::compile::exposure::Exposed;
+use plan::outputs::ruleset::steering::SteeringRules;
+use plan::outputs::ruleset::transit::Transit;
+use plan::outputs::ruleset::{Contents, Edit, input_gate};
 use plan::paths::egress::EgressRules;
 use vswitch::mac::Mac;
 
 use super::conflicts::{Claim, Conflicts};
-use super::desired::{Contents, DesiredHost, is_needed};
+use super::desired::{DesiredHost, is_needed};
 use super::dns_device::{self, DnsDevice};
 use super::firewall_drops::FirewallDrops;
-use super::forwarding::Transit;
 use super::host_guard::HostGuard;
 use super::iptables::{self, AcceptRules, UserRules};
 use super::netlink::{LinkChange, RouteMonitor};
 use super::new_bridges::{self, Bridges};
 use super::refused_clients::RefusedClients;
-use super::steering::SteeringRules;
 use super::table::TableState;
-use super::{Host, HostError, conntrack_usage, input_gate, nft, sysctl};
+use super::{Host, HostError, conntrack_usage, forwarding, nft, sysctl};
 
 /// Interval of the comparison of links and routes in the absence of notifications.
 const RESYNC: Duration = Duration::from_secs(30);
@@ -203,17 +204,17 @@ impl Reconciler {
         outcome
     }
 
-    /// Applies a change of `desired.steering`: `script` for the table, and the LoadBalancer IPs
+    /// Applies a change of `desired.steering`: the `edits` of the table, and the LoadBalancer IPs
     /// that were added and removed.
     pub fn apply_steering(
         &mut self,
         desired: &DesiredHost,
         host: Option<&Host>,
-        script: &str,
+        edits: &[Edit],
         [added, removed]: [&[IpAddr]; 2],
     ) -> Outcome {
         let mut outcome = Outcome::default();
-        self.table.update(script);
+        self.table.update(edits);
         self.sync_table(desired, &mut outcome);
         if let (Some(host), Some(interface)) = (host, &desired.interface)
             && !(added.is_empty() && removed.is_empty())
@@ -224,6 +225,14 @@ impl Reconciler {
             outcome.record(Part::Routes, Some(problem), None);
         }
         outcome
+    }
+
+    /// Runs `queries` against the table.
+    ///
+    /// # Errors
+    /// Fails if an element is absent, or if `nft` is missing or fails.
+    pub fn look(&self, queries: &[Edit]) -> Result<(), nft::Error> {
+        nft::change(&self.table.script(queries))
     }
 
     /// Applies a change of `desired.egress`.
@@ -340,7 +349,7 @@ impl Reconciler {
 
     fn read_transit(&mut self, desired: &DesiredHost) {
         let Some(sysctls) = &desired.sysctls else { return };
-        let result = Transit::read(sysctls);
+        let result = forwarding::transit(sysctls);
         self.transit_error = result.as_ref().err().map(ToString::to_string);
 
         if let Ok(transit) = result
@@ -390,6 +399,7 @@ impl Reconciler {
             egress: &desired.egress,
             endpoints: &desired.endpoints,
             transit: &self.transit,
+            veth_prefix: Pair::VETH_PREFIX,
         };
         let result = self.table.replace(table, desired.neighbor_guard.as_ref(), contents);
         self.table_failed = result.is_err();

@@ -1,25 +1,13 @@
-//! The TCP ports that pods use at the public address that this node has taken.
-//!
-//! The router may forward some of them to other machines. Peers find that out by connecting from the
-//! outside with an MSS that this host ignores, so that only another machine can answer.
+//! The TCP ports that pods have used at the public address that this node has taken.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
 
 use netlink_packet_core::{NLM_F_DUMP, NlasIterator};
+use plan::outputs::ruleset::site_ports::SET;
 use rustix::net::netlink::NETFILTER;
 
 use super::netlink::{Family, Socket, attribute, encode};
-use super::nft::family;
-
-/// The MSS of such a connection. No link has it, and firewalls accept it.
-pub const PROBE_MSS: u32 = 541;
-
-/// Maximum number of ports that a node lists.
-pub const PORTS_MAX: usize = 16;
-
-const SET: &str = "site_ports";
 
 /// Constants from `linux/netfilter/nf_tables.h`.
 const NFT_MSG_GETSETELEM: u16 = 10 << 8 | 13;
@@ -28,18 +16,6 @@ const NFTA_SET_ELEM_LIST_SET: u16 = 2;
 const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
 const NFTA_SET_ELEM_KEY: u16 = 1;
 const NFTA_DATA_VALUE: u16 = 1;
-
-/// Returns the set and its chain, as part of a table's body.
-pub(super) fn rules(public: IpAddr, interface: &str) -> String {
-    let ip = family(&public.into());
-    format!(
-        "set {SET} {{ type inet_service; size {PORTS_MAX}; flags dynamic,timeout; timeout 10m; }}\n\
-         chain site_ports {{\ntype filter hook prerouting priority raw; policy accept;\n\
-         tcp flags & (syn | ack) != syn return\n\
-         tcp option maxseg size {PROBE_MSS} counter drop\n\
-         iifname \"{interface}\" {ip} daddr {public} update @{SET} {{ tcp dport }}\n}}\n"
-    )
-}
 
 /// Returns the ports that pods have used lately. There are none while the table lacks the set.
 pub fn used(table: &str) -> io::Result<BTreeSet<u16>> {

@@ -3,23 +3,24 @@
 //! The rules are never read back. Instead, any transaction of another program that touches the table
 //! marks it stale, and all contents of a stale table are replaced.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Instant;
 
 use plan::outputs::host::Table;
 use plan::outputs::neighbor_guard::NeighborGuard;
+use plan::outputs::ruleset::neighbor_guard::COUNTER;
+use plan::outputs::ruleset::{Contents, Edit, Ruleset, Support, egress};
 use plan::paths::egress::EgressRules;
 
 use api::check::NO_REWRITES;
 
-use super::desired::{self, Contents};
-use super::features::{Features, refuses_rewrites, without_rewrites};
 use super::host_guard::{HostGuard, OwnedTable};
 use super::inventory::Inventory;
 use super::neighbor_guard::{self, Drops};
 use super::netlink::{Family, NftChanges, NftMonitor};
-use super::{egress, nft};
+use super::rewrites::refuses_rewrites;
+use super::{nft, support};
 
 /// The table as it is in the kernel.
 #[derive(Debug)]
@@ -29,7 +30,9 @@ pub(super) struct TableState {
     monitor: Option<NftMonitor>,
     /// What the kernel has, or `None` if that is unknown.
     applied: Option<Table>,
-    /// The same for the `netdev` table. It also has a value after a failed attempt.
+    /// The names of its sets. It has only those that its rules use.
+    sets: BTreeSet<String>,
+    /// What the kernel has in the `netdev` table. It also has a value after a failed attempt.
     guard: Option<NeighborGuard>,
     guard_drops: Drops,
     /// Why that attempt has failed.
@@ -41,9 +44,10 @@ pub(super) struct TableState {
     pending: NftChanges,
     /// Whether the last attempt to load the table left the host without source validation.
     lacks_source_validation: bool,
-    /// Why the table has been loaded without the rules that show endpoints.
-    view_error: Option<String>,
-    lacks_rewrites: bool,
+    /// What the kernel and `nft` accept. It is tested when they refuse a table.
+    support: Support,
+    /// That refusal.
+    refusal: Option<String>,
     /// The version of an old `nft` that has refused the table.
     old_nft: Option<String>,
 }
@@ -54,6 +58,7 @@ impl TableState {
             name,
             monitor: None,
             applied: None,
+            sets: BTreeSet::new(),
             guard: None,
             guard_drops: Drops::default(),
             guard_error: None,
@@ -61,8 +66,8 @@ impl TableState {
             existed: false,
             pending: NftChanges::default(),
             lacks_source_validation: false,
-            view_error: None,
-            lacks_rewrites: false,
+            support: Support::ALL,
+            refusal: None,
             old_nft: None,
         };
         state.open_monitor();
@@ -118,51 +123,47 @@ impl TableState {
 
         self.applied = None;
         self.lacks_source_validation = true;
-        self.view_error = None;
-        let mut features = Features::ALL;
-        let mut result = self.load(&desired::script(table, &self.name, contents, features));
 
         // Required encryption depends on the rewrites, so its table has to fail without them.
         let encrypts = table.host.as_ref().is_some_and(|host| host.encrypted_beyond.is_some());
-        self.lacks_rewrites =
-            matches!(result, Err(nft::Error::Refused { .. })) && !encrypts && refuses_rewrites();
-        if self.lacks_rewrites {
-            result = self.load(&self.script(table, contents, features));
-        }
+        self.support.rewrites |= encrypts;
 
-        let is_refused = matches!(result, Err(nft::Error::Refused { .. }));
-        self.old_nft = if is_refused { nft::outdated_version()? } else { None };
+        let ruleset = |support| Ruleset::new(table, contents, support);
+        let mut result = self.load(&ruleset(self.support));
 
         // An old kernel or `nft` must not cost masquerading and NodePorts.
-        for reduced in Features::reduced() {
-            let Err(error @ nft::Error::Refused { .. }) = result else { break };
-            features = reduced;
-            result = self.load(&self.script(table, contents, features));
-            if result.is_ok() {
-                tracing::warn!(?features, "loaded a reduced nftables table: {error}");
-                self.view_error = (!features.endpoint_view).then(|| error.to_string());
+        if let Err(error @ nft::Error::Refused { .. }) = &result {
+            self.old_nft = nft::outdated_version()?;
+            if let Some(support) = support::probe(encrypts || !refuses_rewrites(), ruleset)? {
+                tracing::warn!(
+                    ?support,
+                    "loading the parts of the nftables table that are accepted: {error}"
+                );
+                self.support = support;
+                self.refusal = Some(error.to_string());
+                result = self.load(&ruleset(support));
             }
         }
+        self.old_nft.take_if(|_| result.is_ok() && self.support == Support::ALL);
+
         self.applied = result?.then(|| table.clone());
         // Another program may have changed both tables meanwhile.
         self.guard.take_if(|_| self.applied.is_none());
         self.existed = true;
-        self.lacks_source_validation = !features.source_validation;
+        self.lacks_source_validation = !self.support.source_validation;
         Ok(())
     }
 
-    fn script(&self, table: &Table, contents: Contents<'_>, features: Features) -> String {
-        let script = desired::script(table, &self.name, contents, features);
-        if self.lacks_rewrites { without_rewrites(&script) } else { script }
-    }
+    /// Replaces the contents with `ruleset`, in place if possible. Returns like [`Self::commit`].
+    fn load(&mut self, ruleset: &Ruleset) -> Result<bool, nft::Error> {
+        let script = &nft::declaration("inet", &self.name, ruleset);
+        self.sets = ruleset.sets.iter().map(|set| set.name.clone()).collect();
 
-    /// Replaces the contents with those of `script`, in place if possible. Returns like [`Self::commit`].
-    fn load(&mut self, script: &str) -> Result<bool, nft::Error> {
         let before = self.generation()?;
         if let Some(monitor) = &mut self.monitor {
             let inventory =
                 Inventory::read(monitor, &self.name).map_err(|cause| nft::Error::Run { cause })?;
-            let clearing = inventory.clearing(&self.name, script);
+            let clearing = inventory.clearing(&self.name, ruleset);
 
             // An existing chain cannot change its hook, nor a set its type.
             match self.commit(before, &(clearing + script)) {
@@ -253,7 +254,7 @@ impl TableState {
         let mut drops = 0;
         for family in [Family::Netdev, Family::Inet] {
             let counters = monitor.counters(family, &self.name)?;
-            drops += counters.get(neighbor_guard::GUARD).unwrap_or(&0);
+            drops += counters.get(COUNTER).unwrap_or(&0);
         }
         Ok(self.guard_drops.update(drops, now))
     }
@@ -263,35 +264,42 @@ impl TableState {
         if let Some(version) = &self.old_nft {
             return Some(format!(
                 "nft {version} is too old for some of Weft's rules, so connections between pods, nodes \
-                 and Services may fail. Install nft {} or later",
+                 and Services may fail. Install nft {} or later, and restart weftd",
                 nft::VERSION_MIN
             ));
         }
 
-        if self.lacks_rewrites {
+        if self.lacks_rewrites() {
             return Some(format!(
                 "{NO_REWRITES}, so node ports, host ports and external IPs are reachable only from \
                  pods. Run weftd, or the lab, as root"
             ));
         }
 
-        let error = self.view_error.as_ref()?;
+        let error = self.refusal.as_ref().filter(|_| !self.support.endpoint_view)?;
         Some(format!(
             "the host's firewall rules for pod addresses do not apply to Services and host ports: {error}. \
-             Upgrade nft and the kernel, or accept this with `show_endpoints = false` under [firewall]"
+             Upgrade nft and the kernel and restart weftd, or accept this with `show_endpoints = false` under [firewall]"
         ))
     }
 
     pub(super) fn lacks_rewrites(&self) -> bool {
-        self.lacks_rewrites
+        !self.support.rewrites
     }
 
     pub(super) fn lacks_source_validation(&self) -> bool {
         self.lacks_source_validation
     }
 
-    /// Runs a script that changes set elements. If it cannot, the table becomes stale.
-    pub(super) fn update(&mut self, script: &str) {
+    /// Returns the commands for those of the `edits` that concern what the table has.
+    pub(super) fn script(&self, edits: &[Edit]) -> String {
+        let applies = |edit: &&Edit| edit.set().is_none_or(|set| self.sets.contains(set));
+        edits.iter().filter(applies).map(|edit| edit.commands(&self.name)).collect()
+    }
+
+    /// Applies `edits` in one transaction. If it cannot, the table becomes stale.
+    pub(super) fn update(&mut self, edits: &[Edit]) {
+        let script = &self.script(edits);
         if self.applied.is_none() || script.is_empty() {
             return;
         }
@@ -307,8 +315,8 @@ impl TableState {
 
     /// Applies a change of the egress rules. If it cannot, the table becomes stale.
     pub(super) fn update_egress(&mut self, before: &EgressRules, after: &EgressRules) {
-        match egress::update(after, &self.name, before) {
-            Some(script) => self.update(&script),
+        match egress::update(after, before) {
+            Some(edits) => self.update(&edits),
             None => self.applied = None,
         }
     }

@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use plan::compile::container_view::InterfaceView;
+use plan::outputs::ruleset::Ip;
 
 use super::container_subnets::chain;
-use super::member_maps::MemberMaps;
 use super::nft::list;
 
 /// A peer is remembered as long as conntrack keeps a stream. The kernel allows 65,535 per host.
@@ -27,7 +27,7 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
     let mut sending = format!("ct state invalid return\nudp sport != {{ {ports} }} return\n");
     let mut arriving = format!("udp dport != {{ {ports} }} return\n");
     for (host, containers) in &view.udp_peers {
-        let ip = MemberMaps::of_family(host.is_ipv4()).ip;
+        let ip = Ip::of(*host);
         let set = format!("peers_{}", host.to_string().replace(['.', ':'], "_"));
         let containers = list(containers);
 

@@ -351,9 +351,9 @@ impl HostNetwork {
     /// startup, when adding each one would find it present.
     fn update_steering(&mut self, cx: &mut Context, cluster: &mut ClusterView, routes: bool) {
         let steering = self.desired.steering.get_or_insert_default();
-        let mut script = steering.set_nodes(cluster.service_tables().node_addresses());
+        let mut edits = steering.set_nodes(cluster.service_tables().node_addresses());
         let exposure = cluster.exposure();
-        script += &self.desired.endpoints.finish();
+        edits.extend(self.desired.endpoints.finish());
         let changed = exposure.take_changed();
         let changed: Vec<_> =
             changed.into_iter().map(|item| (item, exposure.holds(item))).collect();
@@ -367,11 +367,11 @@ impl HostNetwork {
         let udp_ports =
             changed.iter().filter(|(item, is_exposed)| *is_exposed && !steering.has(item));
         let udp_ports = udp_ports.flat_map(|(item, _)| udp_ports_of(*item, nodes)).collect();
-        script += &steering.update(changed);
+        edits.extend(steering.update(changed));
         let outcome = self.reconciler.apply_steering(
             &self.desired,
             self.device.as_ref(),
-            &script,
+            &edits,
             [&added, &removed],
         );
         self.report(cx, &outcome);
@@ -382,12 +382,12 @@ impl HostNetwork {
     /// Lets the host's firewall see the pods that the switch is about to forward to.
     pub(super) fn show_endpoints(&mut self, cx: &mut Context, cluster: &mut ClusterView) {
         let changes = cluster.exposure().destinations.take_changes();
-        let script = self.desired.endpoints.begin(changes, &cx.config.lease.ranges);
-        if script.is_empty() || cx.config.secondary {
+        let edits = self.desired.endpoints.begin(changes, &cx.config.lease.ranges);
+        if edits.is_empty() || cx.config.secondary {
             return;
         }
 
-        let outcome = self.reconciler.apply_steering(&self.desired, None, &script, [&[], &[]]);
+        let outcome = self.reconciler.apply_steering(&self.desired, None, &edits, [&[], &[]]);
         self.report(cx, &outcome);
     }
 
@@ -453,7 +453,7 @@ impl HostNetwork {
         self.desired.table.as_ref().map(|_| !self.reconciler.table_failed())
     }
 
-    /// Whether its table has the rules of [`kernel::host::private_link`].
+    /// Whether its table has the rules of [`plan::outputs::ruleset::floating`].
     pub(super) fn ignores_probes(&self) -> bool {
         self.cleaned_floating.is_some() && self.has_rules() == Some(true)
     }
@@ -563,7 +563,8 @@ impl HostNetwork {
         if query.is_empty() || self.device.is_none() || self.reconciler.table_failed() {
             return None;
         }
-        nft::look(&query)
+        self.reconciler
+            .look(&query)
             .err()
             .map(|error| format!("host ports: missing from the nftables table: {error}"))
     }

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result};
 use api::ProblemTopic;
 use conf::DnsConfig;
 use dns::{Dns, ReservedSockets};
-use kernel::host::local_sockets::DNS_PORT;
+use plan::outputs::ruleset::local_sockets::DNS_PORT;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

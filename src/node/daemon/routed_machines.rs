@@ -1,6 +1,6 @@
 //! The task that finds other machines at the private addresses of nodes, where a router hides them from ARP.
 //!
-//! Nodes [ignore its pings](kernel::host::private_link), so only another machine can answer.
+//! Nodes [ignore its pings](PROBE_ID), so only another machine can answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
-use kernel::host::private_link::PROBE_ID;
+use plan::outputs::ruleset::floating::PROBE_ID;
 use tokio::time::sleep;
 
 use super::echo::{Pinger, Size};

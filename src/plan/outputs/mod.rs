@@ -7,5 +7,6 @@ pub mod kernel;
 mod kube_proxy;
 mod missed_rule;
 pub mod neighbor_guard;
+pub mod ruleset;
 pub(crate) mod switch;
 pub mod unpublished;

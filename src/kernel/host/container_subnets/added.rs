@@ -1,11 +1,12 @@
 //! The rules for the addresses that programs in the members have added, such as keepalived.
 
 use plan::compile::container_view::InterfaceView;
+use plan::outputs::ruleset::Ip;
+use plan::outputs::ruleset::added_tags::{self, Tagged};
 
 use super::Rules;
 use super::own::{Quoted, replace_in_rejection};
-use crate::host::added_tags::{self, Tagged};
-use crate::host::nft::{family, list};
+use crate::host::nft::list;
 
 impl Rules {
     /// These rules must precede those for the members' own addresses.
@@ -22,20 +23,20 @@ impl Rules {
     /// Leads to another member's address, which the container's firewall keeps seeing.
     fn send_to(&mut self, tagged: Tagged) {
         let Tagged { address, real, .. } = tagged;
-        let ip = family(&address.into());
+        let ip = Ip::of(address);
         let is_meant = format!("ct original {ip} daddr {address}");
 
         self.to_others += &format!("{ip} daddr {address} dnat {ip} to {real}\n");
         self.show_destination +=
             &format!("{is_meant} {ip} daddr {real} {ip} daddr set {address}\n");
         self.show_source += &format!("{is_meant} {ip} saddr {real} {ip} saddr set {address}\n");
-        self.restore += &tagged.rule();
+        self.restore += &tagged.rule().to_string();
     }
 
     /// Gives the tagged connections from within the cluster to one of the container's own.
     fn receive_at(&mut self, view: &InterfaceView, Tagged { address, real, dscp }: Tagged) {
-        let ip = family(&address.into());
-        let clients = list(view.ranges.iter().filter(|range| family(range) == ip));
+        let ip = Ip::of(address);
+        let clients = list(view.ranges.iter().filter(|range| Ip::of(**range) == ip));
         if clients.is_empty() {
             return;
         }

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use plan::compile::container_view::{HostPort, InterfaceView, MemberAddress};
+use plan::outputs::ruleset::Ip;
 
 use super::{Rules, chain};
-use crate::host::nft::{family, list};
+use crate::host::nft::list;
 
 /// The protocols whose flows conntrack tells apart.
 const WITH_FLOW_IDS: &str = "{ tcp, udp, sctp, icmp, ipv6-icmp }";
@@ -16,7 +17,7 @@ pub(in crate::host) fn own_rules(interfaces: &[InterfaceView]) -> String {
     let mut arriving = String::new();
     let mut leaving = String::new();
     for MemberAddress { real, fixed } in interfaces.iter().flat_map(InterfaceView::own_addresses) {
-        let ip = family(&fixed.into());
+        let ip = Ip::of(fixed);
         arriving += &format!(
             "{ip} daddr {real} socket transparent 0 accept\n\
              {ip} daddr {real} meta l4proto {{ tcp, udp }} dnat {ip} to {fixed}\n"
@@ -99,7 +100,7 @@ impl Rules {
                 continue;
             }
 
-            let ip = family(&fixed.into());
+            let ip = Ip::of(fixed);
             self.to_own_ports += &format!(
                 "{ip} daddr {{ {of_host} }} meta l4proto {{ tcp, udp }} \
                  dnat {ip} to {} : meta l4proto . th dport map {{ {ports} }}\n",
@@ -111,7 +112,7 @@ impl Rules {
 
     /// A connection reaches the address in the subnet, unless its server is bound to another.
     fn translate_own(&mut self, view: &InterfaceView, fixed: IpAddr, real: IpAddr) {
-        let ip = family(&fixed.into());
+        let ip = Ip::of(fixed);
         let members =
             view.member_addresses().map(|member| member.real).chain(view.gateways.clone());
         let members = list(members.filter(|member| member.is_ipv4() == real.is_ipv4()));
@@ -131,7 +132,7 @@ impl Rules {
 
     /// Shows the container's own address in its traffic with members, where DNAT has not done so.
     fn show_own(&mut self, fixed: IpAddr, real: IpAddr) {
-        let ip = family(&fixed.into());
+        let ip = Ip::of(fixed);
         let show = format!("{ip} saddr @members_{ip} {ip} daddr {real} {ip} daddr set {fixed}");
         let restore = format!("{ip} daddr {fixed} {ip} daddr set {real}");
 
@@ -155,14 +156,14 @@ impl Rules {
     /// Repairs the ICMP error with which the firewall rejects a member's first packet. Conntrack has undone
     /// the DNAT in the quoted header, but the source there is the shown one, so no socket would match.
     fn quote_own(&mut self, fixed: IpAddr, real: IpAddr) {
-        let ip = family(&fixed.into());
+        let ip = Ip::of(fixed);
         let replacing = replace_in_rejection(Quoted::Destination, real, fixed);
         self.quote_own += &format!("{ip} daddr @members_{ip} ct status & snat == 0 {replacing}\n");
     }
 
     /// Lets conntrack recognize the host's rejections, which quote the source that its firewall has seen.
     fn requote_client(&mut self, view: &InterfaceView, fixed: IpAddr, real: IpAddr) {
-        let ip = family(&fixed.into());
+        let ip = Ip::of(fixed);
         let replacing = replace_in_rejection(Quoted::Source, fixed, real);
 
         for host in view.host.iter().filter(|host| host.is_ipv4() == fixed.is_ipv4()) {
@@ -176,7 +177,7 @@ impl Rules {
         for near in interfaces {
             let others = interfaces.iter().filter(|other| other.mac != near.mac);
             for MemberAddress { fixed: far, .. } in others.flat_map(InterfaceView::own_addresses) {
-                let ip = family(&far.into());
+                let ip = Ip::of(far);
                 let mut own = near.own_addresses().map(|own| own.real);
                 let Some(real) = own.find(|real| real.is_ipv4() == far.is_ipv4()) else { continue };
 
@@ -194,7 +195,7 @@ impl Rules {
     /// Lets the container reach its own server at the address in the subnet, also if that has bound the pod
     /// address. NAT would come too early to look for the socket.
     fn connect_to_self(&mut self, fixed: IpAddr, real: IpAddr) {
-        let ip = family(&fixed.into());
+        let ip = Ip::of(fixed);
         let name = format!("self_{}", fixed.to_string().replace(['.', ':'], "_"));
 
         self.sets += &format!(

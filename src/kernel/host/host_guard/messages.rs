@@ -16,11 +16,12 @@ use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
+use plan::outputs::ruleset::detour::{DIRECT_LABEL, TUNNELLED_LABEL};
+use plan::outputs::ruleset::stage;
 
 use super::expression::{self, End, PORT_LEN, Steps};
 use super::ranges::{Element, Kind, PROTOCOLS, Set};
 use super::{HostGuard, Table};
-use crate::host::detour::{AFTER_FILTERS, DIRECT_LABEL, TUNNELLED_LABEL};
 
 const NFNL_SUBSYS_NFTABLES: u16 = 10;
 const NFTA_LIST_ELEM: u16 = 1;
@@ -206,7 +207,7 @@ fn set(table: &str, set: Set, id: u32) -> NfTablesMessage {
 }
 
 fn chain(table: &str, name: &str, hook: InetHookNumber, rules: Vec<Steps>) -> Vec<NfTablesMessage> {
-    let priority = (AFTER_FILTERS + 1).cast_unsigned();
+    let priority = (stage::HOST_DETOUR.priority + 1).cast_unsigned();
     let attributes = vec![
         ChainAttribute::Table(table.to_owned()),
         ChainAttribute::Name(name.to_owned()),

@@ -3,7 +3,7 @@
 //! It belongs to a netlink socket of the daemon, so `nft flush ruleset` leaves it alone and it ends with the
 //! daemon. At boot, a table without an owner takes its place until the daemon runs.
 //!
-//! [`detour`]: super::detour
+//! [`detour`]: plan::outputs::ruleset::detour
 
 mod expression;
 mod messages;

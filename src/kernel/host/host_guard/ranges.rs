@@ -7,10 +7,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
 use plan::inputs::attributes::HostPortRange;
+use plan::outputs::ruleset::word;
 use vswitch::service::Protocol;
 
 use super::{HostGuard, NodePort, Table};
-use crate::host::steering::word;
 
 pub(super) const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
 

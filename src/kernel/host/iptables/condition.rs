@@ -4,10 +4,10 @@ use std::ops::RangeInclusive;
 
 use ipnetwork::IpNetwork;
 use plan::inputs::ports::ProxiedPort;
+use plan::outputs::ruleset::word;
 use vswitch::service::Protocol;
 
 use super::port_rules::port_range;
-use crate::host::steering;
 
 /// A rule's matches. The default matches all connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -107,7 +107,7 @@ impl<'a> Condition<'a> {
     /// Returns the matches for the same connections after DNAT, one list for each range of ports.
     pub(super) fn after_dnat(&self) -> Vec<String> {
         let mut matches = String::new();
-        matches.extend(self.protocol.map(|protocol| format!(" -p {}", steering::word(protocol))));
+        matches.extend(self.protocol.map(|protocol| format!(" -p {}", word(protocol))));
 
         for Client { is_negated, property } in &self.clients {
             let not = if *is_negated { " !" } else { "" };
@@ -134,7 +134,7 @@ fn name(text: &str) -> Option<&str> {
 
 fn protocol(name: &str) -> Option<Protocol> {
     let all = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
-    all.into_iter().find(|protocol| steering::word(*protocol) == name)
+    all.into_iter().find(|protocol| word(*protocol) == name)
 }
 
 /// Skips the words after the `first`, if the comment has several.

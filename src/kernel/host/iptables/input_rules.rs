@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use plan::inputs::ports::ProxiedPort;
+use plan::outputs::ruleset::word;
 
 use super::condition::Condition;
 use super::rule::{COMMENT_PREFIX, Rule};
-use crate::host::steering;
 
 /// The chain with the copy.
 pub(super) const CHAIN: &str = "WEFT-INPUT";
@@ -161,7 +161,7 @@ fn jumps(ports: &[ProxiedPort], interface: &str) -> Vec<Rule> {
     let rule = |run: &[ProxiedPort]| {
         let first = run.first()?;
         let last = run.last()?;
-        let protocol = steering::word(first.protocol);
+        let protocol = word(first.protocol);
         let ports = format!("{}:{}", first.number, last.number);
         Some(Rule {
             is_ipv4: first.is_ipv4,

@@ -13,9 +13,9 @@ use clusterset::link::{
 use clusterset::ranges::overlaps;
 use cni::link::Netlink;
 use ipnetwork::IpNetwork;
-use kernel::host::steering;
 use overlay::alias::is_alias;
 use overlay::entries::Entry;
+use plan::outputs::ruleset::steering;
 
 use super::Links;
 use crate::control::context::now_unix_s;

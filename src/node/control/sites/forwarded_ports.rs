@@ -8,9 +8,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use kernel::host::nft;
-use kernel::host::site_ports::{self, PORTS_MAX, PROBE_MSS};
+use kernel::host::{nft, site_ports};
 use plan::inputs::attributes::HostPortRange;
+use plan::outputs::ruleset::site_ports::{PORTS_MAX, PROBE_MSS};
 use socket2::{Domain, Socket, Type};
 use vswitch::service::Protocol;
 
