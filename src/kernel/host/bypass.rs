@@ -15,6 +15,7 @@ use super::filters::{self, Filter, IPTABLES_CHAINS, IPTABLES_TABLES};
 use super::iptables::{self, Backend};
 use super::netlink::{Family, Socket, generation};
 use super::owner_rules;
+use super::rule_changes::RuleMonitor;
 
 const NF_INET_FORWARD: u32 = 2;
 
@@ -40,6 +41,7 @@ pub(crate) struct HostRules {
     routes: Netlink,
     /// `None` if the kernel has no netfilter.
     netfilter: Option<Socket>,
+    monitor: Option<RuleMonitor>,
     /// The last reading for IPv6 and for IPv4.
     firewall: [Option<Reading<Option<String>>>; 2],
     owners: Option<Reading<bool>>,
@@ -48,15 +50,15 @@ pub(crate) struct HostRules {
 #[derive(Debug)]
 struct Reading<T> {
     at: Instant,
-    /// The nftables transaction that it reflects.
-    generation: Option<u32>,
+    /// Whether an nftables transaction may have changed the result.
+    is_stale: bool,
     result: T,
 }
 
 impl<T> Reading<T> {
-    /// Legacy iptables has no generation, so it is polled.
-    fn is_current(&self, generation: Option<u32>, legacy_tables: &[String], now: Instant) -> bool {
-        now < self.at + INTERVAL || (self.generation == generation && legacy_tables.is_empty())
+    /// Legacy iptables sends no notifications, so it is polled.
+    fn is_current(&self, legacy_tables: &[String], now: Instant) -> bool {
+        now < self.at + INTERVAL || (!self.is_stale && legacy_tables.is_empty())
     }
 }
 
@@ -66,7 +68,15 @@ impl HostRules {
             Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => None,
             socket => Some(socket?),
         };
-        Ok(Self { routes: Netlink::open()?, netfilter, firewall: [None, None], owners: None })
+        let monitor = netfilter.is_some().then(RuleMonitor::open).transpose()?;
+
+        Ok(Self {
+            routes: Netlink::open()?,
+            netfilter,
+            monitor,
+            firewall: [None, None],
+            owners: None,
+        })
     }
 
     /// Describes a rule that could apply to tunnel packets of one family, if there is any.
@@ -77,14 +87,15 @@ impl HostRules {
                 "there is a routing rule at priority {priority} (`{command}`)"
             )));
         }
-        let (generation, legacy) = (self.generation()?, iptables::legacy_tables(is_ipv4));
-        let reading = &mut self.firewall[usize::from(is_ipv4)];
-        if let Some(last) =
-            reading.as_ref().filter(|last| last.is_current(generation, &legacy, now))
-        {
+
+        self.note_changes()?;
+        let legacy = iptables::legacy_tables(is_ipv4);
+        let last = self.firewall[usize::from(is_ipv4)].as_ref();
+        if let Some(last) = last.filter(|last| last.is_current(&legacy, now)) {
             return Ok(last.result.clone());
         }
-        let mut rule = match self.netfilter.as_mut().filter(|_| generation.is_some()) {
+
+        let mut rule = match self.nftables()? {
             Some(socket) => find_in_nftables(socket, is_ipv4)?,
             None => None,
         };
@@ -93,29 +104,46 @@ impl HostRules {
                 rule = find_in_legacy_table(is_ipv4, table)?;
             }
         }
-        *reading = Some(Reading { at: now, generation, result: rule.clone() });
+        self.firewall[usize::from(is_ipv4)] =
+            Some(Reading { at: now, is_stale: false, result: rule.clone() });
         Ok(rule)
     }
 
     /// Whether the host treats a packet according to its process, as a split-tunnel VPN does.
     pub(crate) fn match_owners(&mut self, is_ipv4: bool, now: Instant) -> Result<bool> {
-        let (generation, legacy) = (self.generation()?, iptables::legacy_tables(is_ipv4));
-        if let Some(last) =
-            self.owners.as_ref().filter(|last| last.is_current(generation, &legacy, now))
-        {
+        self.note_changes()?;
+        let legacy = iptables::legacy_tables(is_ipv4);
+        if let Some(last) = self.owners.as_ref().filter(|last| last.is_current(&legacy, now)) {
             return Ok(last.result);
         }
-        let result =
-            owner_rules::exist(self.netfilter.as_mut().filter(|_| generation.is_some()), is_ipv4)?;
-        self.owners = Some(Reading { at: now, generation, result });
+
+        let result = owner_rules::exist(self.nftables()?, is_ipv4)?;
+        self.owners = Some(Reading { at: now, is_stale: false, result });
         Ok(result)
     }
 
+    fn note_changes(&mut self) -> io::Result<()> {
+        let Some(monitor) = &mut self.monitor else { return Ok(()) };
+        let changes = monitor.poll()?;
+
+        for reading in self.firewall.iter_mut().flatten() {
+            reading.is_stale |= match reading.result {
+                Some(_) => changes.may_filter_less,
+                None => changes.may_filter_more,
+            };
+        }
+        if let Some(reading) = &mut self.owners {
+            reading.is_stale |= changes.concern_owners;
+        }
+        Ok(())
+    }
+
     /// Returns `None` if the kernel has no nftables.
-    fn generation(&mut self) -> io::Result<Option<u32>> {
-        match self.netfilter.as_mut().map(generation) {
-            Some(Err(error)) if error.raw_os_error() == Some(libc::EINVAL) => Ok(None),
-            generation => generation.transpose(),
+    fn nftables(&mut self) -> io::Result<Option<&mut Socket>> {
+        let Some(socket) = &mut self.netfilter else { return Ok(None) };
+        match generation(socket) {
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(None),
+            answer => answer.map(|_| Some(socket)),
         }
     }
 }

@@ -37,6 +37,7 @@ pub mod recent_count;
 pub mod reconciler;
 mod refused_clients;
 mod rewrites;
+mod rule_changes;
 pub mod site_ports;
 pub mod subnets;
 mod support;

@@ -18,7 +18,7 @@ use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, So
 
 /// The rtnetlink groups of links, tc, IPv4 and IPv6 addresses, routes, rules and netconf.
 const ROUTE_GROUPS: [u32; 10] = [1, 4, 5, 7, 8, 9, 11, 19, 24, 25];
-const NFNLGRP_NFTABLES: u32 = 7;
+pub(super) const NFNLGRP_NFTABLES: u32 = 7;
 
 /// Message types of nftables: the subsystem in the high byte.
 const NFT_MSG_GETTABLE: u16 = 10 << 8 | 1;
@@ -42,7 +42,7 @@ const NFGENMSG_LEN: usize = 4;
 const DATAGRAM_MAX: usize = 32 << 10;
 
 /// Maximum number of notifications read per poll. The rest counts as an overflow.
-const NOTIFICATIONS_MAX: usize = 4096;
+pub(super) const NOTIFICATIONS_MAX: usize = 4096;
 
 /// An nftables address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -211,7 +211,11 @@ impl Socket {
 
     /// Passes the type and payload of each queued message to `each`, for up to `limit` datagrams.
     /// Returns `false` if any was lost.
-    fn drain(&mut self, limit: usize, mut each: impl FnMut(u16, &[u8])) -> io::Result<bool> {
+    pub(super) fn drain(
+        &mut self,
+        limit: usize,
+        mut each: impl FnMut(u16, &[u8]),
+    ) -> io::Result<bool> {
         let mut complete = true;
         for _ in 0..limit {
             let mut rest = match rustix::net::recv(&self.fd, &mut *self.buffer, RecvFlags::empty())
@@ -311,7 +315,7 @@ pub(super) fn generation(socket: &mut Socket) -> io::Result<u32> {
     id.map(u32::from_be_bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-fn body(payload: &[u8]) -> &[u8] {
+pub(super) fn body(payload: &[u8]) -> &[u8] {
     payload.get(NFGENMSG_LEN..).unwrap_or_default()
 }
 

@@ -29,15 +29,7 @@ pub(super) fn exist(nftables: Option<&mut Socket>, is_ipv4: bool) -> io::Result<
     if let Some(socket) = nftables {
         let chains = base_chains(socket)?;
         socket.exchange(NFT_MSG_GETRULE, NLM_F_DUMP, 0, &[], |family, rule| {
-            if !may_apply(&chains, family, rule) {
-                return;
-            }
-
-            let expressions =
-                NlasIterator::new(attribute(rule, NFTA_RULE_EXPRESSIONS).unwrap_or_default());
-            is_found |= expressions
-                .map_while(Result::ok)
-                .any(|expression| matches_owner(expression.value()));
+            is_found |= may_apply(&chains, family, rule) && is_owner_rule(rule);
         })?;
     }
     for table in iptables::legacy_tables(is_ipv4).iter().filter(|table| *table != "nat") {
@@ -58,6 +50,12 @@ fn may_apply(chains: &[BaseChain], family: u8, rule: &[u8]) -> bool {
         Some(own) => !own.is_nat,
         None => of_table.any(|chain| !chain.is_nat),
     }
+}
+
+/// Whether the rule with these attributes matches an owner.
+pub(super) fn is_owner_rule(rule: &[u8]) -> bool {
+    let expressions = NlasIterator::new(attribute(rule, NFTA_RULE_EXPRESSIONS).unwrap_or_default());
+    expressions.map_while(Result::ok).any(|expression| matches_owner(expression.value()))
 }
 
 fn matches_owner(expression: &[u8]) -> bool {
