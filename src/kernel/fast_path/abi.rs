@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use aya::maps::lpm_trie::Key;
 use ipnetwork::IpNetwork;
+use plan::outputs::kernel::route::Route;
+pub(super) use plan::outputs::kernel::route::{Address, address, node_ports};
 use rustix::time::{ClockId, clock_gettime};
 use vswitch::flows::{FlowProtocol, Tuple};
-use vswitch::pipeline::cache::frontends::NodePorts;
 use vswitch::wire::{tcp, udp};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
@@ -36,7 +37,8 @@ macro_rules! layouts {
     )+};
 }
 
-pub(super) type Address = [u8; 16];
+/// A [`Route`] in the route map.
+pub(super) type RouteBytes = [u8; size_of::<Route>()];
 
 layouts! {
     Config {
@@ -44,10 +46,6 @@ layouts! {
         vtep: [u8; 6], port: [u8; 2], is_ipv6: u8, may_bypass: u8, is_direct: u8, is_routed: u8,
     }
     Limits { bypass_until: u64, accept_until: u64, bound_index: u32, pad: u32 }
-    Route {
-        underlay: Address, veth: u32, mac: [u8; 6], mtu: u16, index: u16, port: [u8; 2],
-        kind: u8, flags: u8, traits: u8, client: u8,
-    }
     FlowKey { source: Address, destination: Address, ports: [[u8; 2]; 2], protocol: u32 }
     Flow { to: FlowKey, slot: u32 }
     Traffic { packets: u64, bytes: u64 }
@@ -68,27 +66,6 @@ layouts! {
     PoolKey { id: u64, index: u64 }
     Endpoint { address: Address, port: [u8; 2], pad: [u8; 2] }
     Question { subject: Address, port: [u8; 2], protocol: u8, form: u8, peer: Address }
-}
-
-pub(super) mod kind {
-    pub(in crate::fast_path) const LOCAL: u8 = 1;
-    pub(in crate::fast_path) const POD: u8 = 2;
-    pub(in crate::fast_path) const PEER: u8 = 3;
-    pub(in crate::fast_path) const NODE: u8 = 4;
-    pub(in crate::fast_path) const HOST: u8 = 5;
-    pub(in crate::fast_path) const OUTSIDE: u8 = 6;
-    pub(in crate::fast_path) const RESERVED: u8 = 7;
-}
-
-pub(super) mod traits {
-    pub(in crate::fast_path) const KNOWN: u8 = 1;
-    pub(in crate::fast_path) const OWN_NODE: u8 = 2;
-    pub(in crate::fast_path) const IS_NODE: u8 = 4;
-    pub(in crate::fast_path) const NEEDS_SNAT: u8 = 8;
-    pub(in crate::fast_path) const ABSENT: u8 = 16;
-    pub(in crate::fast_path) const IS_DNS: u8 = 32;
-    pub(in crate::fast_path) const OWN_NODE_PORTS: u8 = 64;
-    pub(in crate::fast_path) const PEER_NODE_PORTS: u8 = 128;
 }
 
 pub(super) mod state {
@@ -132,19 +109,6 @@ pub(super) mod grant {
     pub(in crate::fast_path) const WITH_OWN_HOST: u8 = 3;
 }
 
-pub(super) mod flag {
-    pub(in crate::fast_path) const GATED: u8 = 1;
-    pub(in crate::fast_path) const VIA_DEVICE: u8 = 2;
-    pub(in crate::fast_path) const OWN_HEADER: u8 = 4;
-    pub(in crate::fast_path) const DIRECT: u8 = 8;
-    pub(in crate::fast_path) const OUTLIVES: u8 = 16;
-    pub(in crate::fast_path) const VIA_BOUND: u8 = 32;
-    pub(in crate::fast_path) const DISTRUSTED: u8 = 64;
-    /// Only in the routes of local pods.
-    pub(in crate::fast_path) const OWN_DNS_ONLY: u8 = DISTRUSTED;
-    pub(in crate::fast_path) const ANY_VTEP: u8 = 128;
-}
-
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Statistic {
     Forwarded,
@@ -183,24 +147,10 @@ impl Finding {
     }
 }
 
-pub(super) fn node_ports(group: NodePorts) -> u8 {
-    match group {
-        NodePorts::Own => traits::OWN_NODE_PORTS,
-        NodePorts::Peer => traits::PEER_NODE_PORTS,
-    }
-}
-
 /// Returns what the programs' clock will show after `time`.
 pub(super) fn clock_after(time: Duration) -> u64 {
     let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
     (now + time).as_nanos().try_into().unwrap_or(u64::MAX)
-}
-
-pub(super) fn address(ip: IpAddr) -> Address {
-    match ip {
-        IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
-        IpAddr::V6(v6) => v6.octets(),
-    }
 }
 
 pub(super) fn ip(address: Address) -> IpAddr {

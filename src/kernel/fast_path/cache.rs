@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 use aya::maps::{MapData, RingBuf};
+use plan::outputs::kernel::View;
 use vswitch::flows::FlowTable;
 use vswitch::pipeline::cache::Checker;
 use zerocopy::FromBytes as _;
@@ -18,7 +19,6 @@ use super::frontends::Frontends;
 use super::overflow::Overflow;
 use super::shared::{Answers, Shared};
 use super::verdicts::Verdicts;
-use super::view::View;
 
 /// Maximum number of requests per batch, so that they do not delay a change of the tables.
 const BATCH_MAX: usize = 2048;

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use aya::programs::{TestRun as _, TestRunOptions};
-use plan::outputs::kernel::KernelRoutes;
+use plan::outputs::kernel::{KernelRoutes, PacketForms};
 use plan::outputs::ruleset::source_validation::VALIDATED;
 use vswitch::flows::FlowTable;
 use vswitch::mac::Mac;
@@ -16,10 +16,10 @@ use vswitch::tables::Tables;
 use super::abi::{self, Config, Limits};
 use super::cache::{Cache, Update};
 use super::capacities::Capacities;
-use super::host_routes;
+use super::host_settings;
 use super::observer::Observer;
 use super::programs::{Hook, Loaded, Maps, Programs};
-use super::routes::{Paths, Routes};
+use super::routes::Routes;
 use super::shared::Answers;
 
 /// The interface index of a test run: that of the loopback device.
@@ -107,11 +107,11 @@ impl DryRun {
         let veths = pods.map(|ix| (ix, LOOPBACK + u32::from(ix != sender))).collect();
         let watched_nodes = self.watched_nodes.clone();
         let links = KernelRoutes { veths, watched_nodes, ..KernelRoutes::default() };
-        self.routes.settle(now);
-        self.routes.update(&tables, &links, &Paths::default(), now)?;
+        self.routes.table.settle(now);
+        self.routes.update(&tables, &links, &PacketForms::default(), now)?;
         let host = tables.port(PortIx::HOST).map(|_| LOOPBACK);
-        self.maps.set_host(host_routes::settings(&tables, host, Vec::new()))?;
-        let view = self.routes.view(tables, host.is_some(), &Paths::default());
+        self.maps.set_host(host_settings::of(&tables, host, Vec::new()))?;
+        let view = self.routes.table.view(tables, host.is_some(), &PacketForms::default());
         let [frontends, verdicts] = [Answers::Frontends, Answers::Verdicts]
             .map(|answers| self.cache.shared.wanted(answers, true));
         self.cache.set(Update { view, frontends, verdicts }, &self.flows, now);

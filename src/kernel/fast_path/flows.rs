@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use aya::programs::{SchedClassifier, TestRun as _, TestRunOptions};
+use plan::outputs::kernel::View;
 use vswitch::flows::{Connection, FlowProtocol, FlowView, Tuple};
 use vswitch::pipeline::cache::{CachedFlow, Checker};
 use vswitch::tables::EgressPath;
@@ -18,7 +19,6 @@ use zerocopy::IntoBytes as _;
 use super::abi::{self, CONNECTIONS_MAX, FlowKey, state};
 use super::connections::Entry;
 use super::observer::Observer;
-use super::view::View;
 
 /// How long after its last reply a flow counts as answered.
 const REPLY_AGE_MAX: Duration = Duration::from_secs(3);

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Result, ensure};
 use aya::maps::{self, MapData};
+use plan::outputs::kernel::View;
 use vswitch::pipeline::cache::frontends::{self, Answer, Answers, NodePorts, Place};
 use vswitch::service::{Algorithm, Family, FrontendKind, Protocol, Service, TrafficPolicy};
 use vswitch::wire::udp::TFTP_PORT;
@@ -13,7 +14,6 @@ use super::abi::{self, Frontend, FrontendKey, Pool, answer, selection};
 use super::capacities::Capacities;
 use super::pools::Pools;
 use super::source_ranges::SourceRanges;
-use super::view::View;
 
 #[derive(Debug)]
 pub(super) struct Frontends {

@@ -27,7 +27,7 @@ mod dry_run;
 mod features;
 mod flows;
 mod frontends;
-mod host_routes;
+mod host_settings;
 mod mapped;
 mod marks;
 mod observer;
@@ -44,7 +44,6 @@ mod source_ranges;
 mod steering;
 mod tcx;
 mod verdicts;
-mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -61,7 +60,7 @@ use conf::{Bypass, EncryptionMode, NodeConfig};
 use overlay::decap::RejectedDatagram;
 use overlay::path::activity::Activity;
 use overlay::underlay::Underlay;
-use plan::outputs::kernel::KernelRoutes;
+use plan::outputs::kernel::{KernelRoutes, PacketForms, observation};
 use vswitch::counters::{PortTotals, Totals};
 use vswitch::device::tap::Tap;
 use vswitch::flows::{FlowTable, Tuple};
@@ -85,7 +84,7 @@ use self::predecessor::Predecessor;
 use self::probes::Findings;
 pub use self::programs::Loaded;
 use self::programs::{Hook, Maps, Programs, drain};
-use self::routes::{Paths, Routes};
+use self::routes::Routes;
 use self::shared::{Answers, Shared};
 use self::steering::Steering;
 
@@ -131,7 +130,7 @@ pub struct FastPath {
     links: KernelRoutes,
     monitor: PathMonitor,
     /// What the route map was last built from.
-    paths: Paths,
+    forms: PacketForms,
     checksum_names: Vec<String>,
     userspace_names: Vec<String>,
     direct_nodes: DirectNodes,
@@ -196,7 +195,7 @@ impl FastPath {
             routes.inherit(None, Instant::now())?;
             // After a longer absence, an external address may have become a node's.
             if is_encrypted && !is_stricter && (!requires_encryption || cache.shared.is_alive()) {
-                routes.keep_reserved();
+                routes.table.keep_reserved();
             }
             observer.connections.inherit(flows, Instant::now());
         } else if let Some(id) = predecessor {
@@ -253,7 +252,7 @@ impl FastPath {
             obstacle: None,
             next_tcx_search: Instant::now(),
             monitor: PathMonitor::new(settings.routing.direct),
-            paths: Paths { is_encrypted, ..Paths::default() },
+            forms: PacketForms { is_encrypted, ..PacketForms::default() },
             checksum_names: Vec::new(),
             userspace_names: Vec::new(),
             direct_nodes: DirectNodes::new(),
@@ -407,16 +406,16 @@ impl FastPath {
         // If the daemon exited before it had confirmed them, no verdict would hold until its heartbeat expires.
         let verdicts = self.shared.wanted(Answers::Verdicts, !is_behind && !self.is_stopping);
         self.links = links;
-        self.paths = self.current_paths(&tables);
-        let updated = self.routes.update(&tables, &self.links, &self.paths, Instant::now());
+        self.forms = self.current_forms(&tables);
+        let updated = self.routes.update(&tables, &self.links, &self.forms, Instant::now());
         self.is_stale = updated.is_err();
-        self.direct_names = self.direct_nodes.set(&tables, &self.paths.direct);
+        self.direct_names = self.direct_nodes.set(&tables, &self.forms.direct);
         let names = |of: &BTreeSet<Mac>| {
             let peers = tables.peers().iter().filter(|peer| of.contains(&peer.vtep_mac));
             peers.map(|peer| peer.name.clone()).collect()
         };
-        self.checksum_names = names(&(&self.paths.need_checksum - &self.paths.need_socket));
-        self.userspace_names = names(&(&self.paths.need_socket - &self.paths.encrypted));
+        self.checksum_names = names(&(&self.forms.need_checksum - &self.forms.need_socket));
+        self.userspace_names = names(&(&self.forms.need_socket - &self.forms.encrypted));
         if self.config.is_direct != 0 {
             self.bypass.set_direct_subnets(&self.links.subnets);
         }
@@ -427,7 +426,7 @@ impl FastPath {
         let interface = self.host_index.filter(|_| is_usable);
         let described = self.describe_host(&tables, interface);
         self.is_stale |= opened.is_err() || described.is_err();
-        let view = self.routes.view(tables, interface.is_some(), &self.paths);
+        let view = self.routes.table.view(tables, interface.is_some(), &self.forms);
         self.cache.publish(Update { view, frontends, verdicts })?;
         updated.and(opened).and(described)
     }
@@ -439,9 +438,9 @@ impl FastPath {
         };
         let dns_peers =
             tables.peers().iter().filter(answers).map(|peer| peer.underlay.ip()).collect();
-        let mut host = host_routes::settings(tables, interface, dns_peers);
-        host.route.port = routes::observation(&self.links, PortIx::HOST);
-        host.is_encrypted = self.paths.is_encrypted.into();
+        let mut host = host_settings::of(tables, interface, dns_peers);
+        host.route.port = observation(&self.links, PortIx::HOST);
+        host.is_encrypted = self.forms.is_encrypted.into();
         host.requires_encryption = self.requires_encryption.into();
         if tables.is_incomplete() && fast_peers.is_empty() {
             host.dns_peers = self.maps.host.get(&0, 0)?.dns_peers;
@@ -480,7 +479,7 @@ impl FastPath {
 
     /// Whether the programs know nodes whose pods the switch may lack.
     fn is_behind(&self, tables: &Tables) -> bool {
-        tables.is_incomplete() && self.routes.awaits_nodes()
+        tables.is_incomplete() && self.routes.table.awaits_nodes()
     }
 
     /// Sets up or repairs the host's interface. Returns whether the tables have to be published again.
@@ -505,7 +504,7 @@ impl FastPath {
     /// tables have to be published again. Call this once a second.
     pub fn tick(&mut self, tables: &Tables, activity: Option<&Activity>) -> Result<bool> {
         self.end_warm_up(tables, Duration::ZERO);
-        self.is_stale |= self.routes.settle(Instant::now());
+        self.is_stale |= self.routes.table.settle(Instant::now());
         let mut active = BTreeSet::new();
         for ((ix, is_active), peer) in
             (0..=u16::MAX).zip(self.maps.activity.iter()).zip(tables.peers())
@@ -520,15 +519,15 @@ impl FastPath {
             self.probe(tables, &active)?;
         }
         Ok(self.is_stale
-            || self.routes.is_due(Instant::now())
-            || self.current_paths(tables) != self.paths)
+            || self.routes.table.is_due(Instant::now())
+            || self.current_forms(tables) != self.forms)
     }
 
     fn probe(&mut self, tables: &Tables, active: &BTreeSet<Mac>) -> Result<()> {
         let findings: Findings =
             drain(&mut self.maps.answered)?.iter().filter_map(Finding::of).collect();
         let Some((tap, _)) = &self.tunnel else { return Ok(()) };
-        let watched = self.routes.probe_targets(&self.links);
+        let watched = self.routes.table.probe_targets(&self.links);
         let round = Round {
             tables,
             links: &self.links,
@@ -551,18 +550,18 @@ impl FastPath {
         self.monitor.answering_nodes()
     }
 
-    fn current_paths(&self, tables: &Tables) -> Paths {
-        Paths {
-            is_encrypted: self.paths.is_encrypted,
+    fn current_forms(&self, tables: &Tables) -> PacketForms {
+        PacketForms {
+            is_encrypted: self.forms.is_encrypted,
             encrypted: self.links.encrypted_peers.clone(),
             is_bound: self.limits.bound_index != 0,
-            ..self.monitor.paths(tables, self.bypass.needs_socket, Instant::now())
+            ..self.monitor.forms(tables, self.bypass.needs_socket, Instant::now())
         }
     }
 
     /// Describes why direct routing is enabled and not in use.
     pub fn direct_problem(&self, tables: &Tables) -> Option<String> {
-        self.monitor.direct_problem(tables, &self.paths, self.obstacle.as_deref())
+        self.monitor.direct_problem(tables, &self.forms, self.obstacle.as_deref())
     }
 
     /// Fails if the flow map could not be updated since the last call.

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use aya::maps::lpm_trie::Key;
 use aya::maps::{LpmTrie, MapData, MapError};
+use plan::outputs::kernel::View;
 use vswitch::flows::Tuple;
 use vswitch::pipeline::cache::{CachedFlow, Checker};
 
 use super::abi::{FLOWS_MAX, Flow, FlowKey};
 use super::flows::{is_carried, is_valid, path_of};
-use super::view::View;
 
 const KEY_BITS: u32 = 320;
 const _: () = assert!(size_of::<FlowKey>() * 8 == KEY_BITS as usize);

@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Instant;
 
-use plan::outputs::kernel::KernelRoutes;
+use plan::outputs::kernel::{KernelRoutes, PacketForms};
 use vswitch::mac::Mac;
 use vswitch::tables::{Peer, Tables};
 
 use super::probes::{DirectProber, Findings, KernelProber, TunnelForm, TunnelProber};
 use super::route_mtus::RouteMtus;
-use super::routes::Paths;
 
 /// Maximum number of nodes that a problem names.
 const NODES_NAMED: usize = 5;
@@ -75,9 +74,14 @@ impl PathMonitor {
     }
 
     /// Returns the results. The fields that describe the tunnel itself have their defaults.
-    pub(super) fn paths(&self, tables: &Tables, has_owner_rules: bool, now: Instant) -> Paths {
+    pub(super) fn forms(
+        &self,
+        tables: &Tables,
+        has_owner_rules: bool,
+        now: Instant,
+    ) -> PacketForms {
         let by_owner = tables.peers().iter().filter(|_| has_owner_rules);
-        Paths {
+        PacketForms {
             direct: self.direct_prober.up(),
             distrusted: self.direct_prober.distrusted(now),
             has_owner_rules,
@@ -87,7 +91,7 @@ impl PathMonitor {
                 .chain(self.device_prober.failing())
                 .chain(self.route_mtus.too_small.iter().copied())
                 .collect(),
-            ..Paths::default()
+            ..PacketForms::default()
         }
     }
 
@@ -95,7 +99,7 @@ impl PathMonitor {
     pub(super) fn direct_problem(
         &self,
         tables: &Tables,
-        paths: &Paths,
+        forms: &PacketForms,
         obstacle: Option<&str>,
     ) -> Option<String> {
         if !self.is_direct {
@@ -111,7 +115,7 @@ impl PathMonitor {
             Some(Vec::from_iter(peers.map(|peer| &*peer.name)).join(", "))
                 .filter(|names| !names.is_empty())
         };
-        if let Some(names) = names(&|peer| paths.distrusted.contains(&peer.vtep_mac)) {
+        if let Some(names) = names(&|peer| forms.distrusted.contains(&peer.vtep_mac)) {
             return Some(format!(
                 "direct routing with {names} is suspended, and VXLAN is used: packets with their pods' \
                  addresses came from another MAC address than the next hop's, as with a balancing \

@@ -10,13 +10,14 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result, bail};
 use aya::Ebpf;
-use aya::maps::{HashMap, LpmTrie, Map, MapData, MapInfo};
+use aya::maps::{HashMap, Map, MapData, MapInfo};
 use aya::programs::loaded_programs;
 use vswitch::flows::Tuple;
 
-use super::abi::{Address, FLOWS_MAX, Flow, FlowKey, Route};
+use super::abi::{FLOWS_MAX, Flow, FlowKey};
 use super::connections::USAGE_WORDS;
 use super::mapped::Mapped;
+use super::routes::RouteMap;
 
 /// The programs are replaced one device at a time, and both versions open connections meanwhile. They
 /// therefore use the same maps for them.
@@ -93,7 +94,7 @@ impl Predecessor {
         Ok(true)
     }
 
-    pub(super) fn routes(&self) -> Result<LpmTrie<MapData, Address, Route>> {
+    pub(super) fn routes(&self) -> Result<RouteMap> {
         Ok(Map::from_map_data(self.map("routes_1")?)?.try_into()?)
     }
 

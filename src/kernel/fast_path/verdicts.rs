@@ -11,6 +11,7 @@ use anyhow::Result;
 use aya::maps::lpm_trie::Key;
 use aya::maps::{LpmTrie, MapData};
 use ipnetwork::IpNetwork;
+use plan::outputs::kernel::View;
 use vswitch::flows::FlowProtocol;
 use vswitch::pipeline::cache::verdicts::{Attempt, Basis};
 use vswitch::pipeline::cache::{Checker, zones};
@@ -20,7 +21,6 @@ use vswitch::wire::tcp;
 
 use super::abi::{self, Address, Question, form, grant};
 use super::capacities::Capacities;
-use super::view::View;
 
 /// Maximum number of endpoints that are listed as accepting every client.
 const UNGUARDED_MAX: usize = 131_072;

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only
 //
-// The maps and their layouts, which ../abi.rs mirrors. A daemon takes maps from its predecessor by
+// The maps and their layouts, which ../abi.rs and plan's route.rs mirror. A daemon takes maps from its predecessor by
 // name, so change the version suffix in the names whenever a layout or a meaning changes.
 
 // An IPv6 address, or an IPv4 address in mapped form (::ffff:a.b.c.d).

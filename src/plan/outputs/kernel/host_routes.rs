@@ -1,19 +1,18 @@
-//! The routes of everything that is not a pod, and the programs' description of the host.
+//! The routes of everything that is not a pod.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
-use plan::outputs::ruleset::local_sockets::DNS_PORT;
 use vswitch::pipeline::cache::frontends::Client;
 use vswitch::pipeline::cache::zones::{self, NodeAddress};
 use vswitch::port::PortIx;
 use vswitch::tables::{self, Tables};
 
-use super::abi::{self, Host, Route, kind, traits};
+use super::route::{Route, kind, node_ports, traits};
 
 /// Returns the route of an external address.
-fn external(tables: &Tables) -> Route {
+pub fn external(tables: &Tables) -> Route {
     Route {
         mac: tables.host_destination().0,
         mtu: tables.port(PortIx::HOST).map_or(0, |port| port.mtu),
@@ -49,7 +48,7 @@ pub(super) fn of_node(
     ];
     let set = all.into_iter().filter_map(|(bit, is_set)| is_set.then_some(bit));
     Some(Route {
-        traits: set.chain(node.node_ports.map(abi::node_ports)).sum(),
+        traits: set.chain(node.node_ports.map(node_ports)).sum(),
         client: node.client as u8,
         ..route
     })
@@ -71,26 +70,5 @@ pub(super) fn complete(
         entries
             .entry(IpNetwork::new(any, 0).expect("0 is a prefix length"))
             .or_insert_with(|| external(tables));
-    }
-}
-
-/// Describes the host, whose `interface` is `None` if the switch has to see its traffic. `dns_peers`
-/// are the nodes that can answer for it.
-pub(super) fn settings(
-    tables: &Tables,
-    interface: Option<u32>,
-    mut dns_peers: Vec<IpAddr>,
-) -> Host {
-    let snat = [tables.masquerade().v4.map(IpAddr::V4), tables.masquerade().v6.map(IpAddr::V6)];
-    // The nodes with the next addresses are likely to be near, and differ for each node.
-    dns_peers.sort_by_key(|peer| (Some(*peer) < tables.node.underlay, *peer));
-    let mut dns_peers = dns_peers.into_iter().map(abi::address).cycle();
-    Host {
-        route: Route { veth: interface.unwrap_or(0), ..external(tables) },
-        snat: snat.map(|address| address.map(abi::address).unwrap_or_default()),
-        dns_peers: std::array::from_fn(|_| dns_peers.next().unwrap_or_default()),
-        guarded_ports: tables.guarded_ports().map(u16::to_be_bytes),
-        dns_port: DNS_PORT.to_be_bytes(),
-        ..Host::default()
     }
 }

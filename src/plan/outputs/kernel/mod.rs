@@ -1,4 +1,11 @@
-//! What the eBPF programs need to know besides the switch's tables.
+//! What the eBPF programs need to know besides the switch's tables, and the routes that follow from both.
+
+mod forms;
+mod host_routes;
+pub mod route;
+mod route_table;
+mod routes;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +19,12 @@ use vswitch::tables::{Peer, Route, Tables};
 use crate::draft::Draft;
 use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::paths::tunnels::{self, Tunnels};
+
+pub use self::forms::PacketForms;
+pub use self::host_routes::external;
+pub use self::route_table::RouteTable;
+pub use self::routes::observation;
+pub use self::view::View;
 
 /// How the kernel reaches each port and peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -10,28 +10,30 @@ use vswitch::pipeline::cache::CachedFlow;
 use vswitch::pipeline::cache::frontends::NodePorts;
 use vswitch::tables::{Route, Tables};
 
+/// The switch's tables, and which of their ends the programs reach.
 #[derive(Debug)]
-pub(super) struct View {
-    pub(super) tables: Arc<Tables>,
+pub struct View {
+    /// The tables.
+    pub tables: Arc<Tables>,
     /// The local pods that the programs forward for.
-    pub(super) pods: HashSet<IpAddr>,
+    pub pods: HashSet<IpAddr>,
     /// The subnets of nodes that may be forwarding without their daemon.
-    pub(super) absent: Vec<IpNetwork>,
+    pub absent: Vec<IpNetwork>,
     /// The subnets of nodes that have just returned, whose pods may not be known yet.
-    pub(super) returned: Vec<IpNetwork>,
+    pub returned: Vec<IpNetwork>,
     /// Whether the programs forward to and from the host.
-    pub(super) has_host: bool,
+    pub has_host: bool,
     /// The same for other nodes.
-    pub(super) has_tunnel: bool,
+    pub has_tunnel: bool,
     /// The nodes that only the switch reaches all the same, because their tunnel is encrypted.
-    pub(super) encrypted: BTreeSet<Mac>,
+    pub encrypted: BTreeSet<Mac>,
     /// The addresses that have NodePorts.
-    pub(super) node_ports: Vec<(NodePorts, IpAddr)>,
+    pub node_ports: Vec<(NodePorts, IpAddr)>,
 }
 
 impl View {
     /// Whether the programs forward for both ends of the flow.
-    pub(super) fn carries(&self, flow: &CachedFlow, is_via_holder: bool) -> bool {
+    pub fn carries(&self, flow: &CachedFlow, is_via_holder: bool) -> bool {
         flow.ends().into_iter().all(|end| match self.tables.route(end) {
             Route::Port(_) => self.pods.contains(&end),
             Route::Node(node) => {
@@ -45,7 +47,7 @@ impl View {
     }
 
     /// Whether `address` is on a node that forwards although its pods may be unknown.
-    pub(super) fn is_unknown(&self, address: IpAddr) -> bool {
+    pub fn is_unknown(&self, address: IpAddr) -> bool {
         let subnets =
             if self.tables.route(address) == Route::Nobody { &self.absent } else { &self.returned };
         subnets.iter().any(|subnet| subnet.contains(address))
