@@ -93,7 +93,7 @@ codes! {
     NodeUp = "node-up", Info:
         "A node joined or rejoined the cluster." => "";
     NodeUnreachable = "node-unreachable", Warn:
-        "A node stopped answering gossip. Traffic is no longer routed to its pods." =>
+        "A node stopped answering gossip. Its pods stay reachable only while its fast path answers." =>
         "Check that the machine and its `weftd` are running, and that UDP 7946 is open between \
          the nodes.";
     NodeLeft = "node-left", Info:

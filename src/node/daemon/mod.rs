@@ -102,7 +102,7 @@ struct Options {
     #[arg(long, value_name = "FILE")]
     health_file: Option<PathBuf>,
 
-    /// Validate the configuration file and its key file, and exit.
+    /// Validate the configuration file and exit. A key file that is missing or unreadable is only a warning.
     #[arg(long)]
     check: bool,
 
