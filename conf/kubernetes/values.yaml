@@ -23,7 +23,7 @@ clusterDomain: ""
 # API server URLs in failover order. Default: the server in the kubelet's kubeconfig.
 apiServers: []
 # Address ranges for Services of type LoadBalancer. Only with a pool may nodes write the status of
-# Services. Named pools go into extraConfig: docs/address-pools.md
+# Services. Named pools go into extraConfig: docs/load-balancers.md
 loadBalancerPool: []
 
 # "auto", "off" or "required": docs/fast-path.md. Default: "auto".

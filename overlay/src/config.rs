@@ -124,7 +124,7 @@ impl Config {
 pub struct LeaseConfig {
     /// The cluster's address ranges, out of which this node leases one subnet per family. Default
     /// `["10.244.0.0/16"]`; at least one, at most 16, at most one of them IPv6, none overlapping. Every
-    /// node announces its own, and routes those of all; see `docs/gossip.md`.
+    /// node announces its own, and routes those of all; see `overlay/src/gossip/README.md`.
     pub ranges: Vec<IpNetwork>,
 
     /// Prefix length of this node's next IPv4 lease. Default 24 (253 pods); bounds: the longest

@@ -7,7 +7,7 @@
 //! cargo run --release -p overlay -F sim --example gossip_sweep -- --replay split 4711 --talk 5    # trace one run
 //! ```
 //!
-//! It runs the production code in virtual time and checks the invariants of `docs/gossip.md` after
+//! It runs the production code in virtual time and checks the invariants of `overlay/src/gossip/README.md` after
 //! every step.
 
 #![allow(clippy::print_stdout, reason = "an example prints its results")]
@@ -24,7 +24,7 @@ use overlay::gossip::sim::trial;
 /// Run simulated clusters through the gossip fault scenarios.
 ///
 /// The seed determines a whole run: topology, packet loss and timing. The invariants of
-/// docs/gossip.md (I1 to I6) are checked after every datagram and timer.
+/// overlay/src/gossip/README.md (I1 to I6) are checked after every datagram and timer.
 #[derive(Debug, Parser)]
 #[command(name = "gossip_sweep")]
 struct Options {

@@ -12,7 +12,7 @@
 //! [`swim`] detects failures. [`store`] holds one record per node and [`sync`] replicates the
 //! records; [`pod_store`] and [`pod_sync`] do the same for pods. [`publish`] writes the local
 //! record, [`claim`] acquires leases, [`seeds`] bootstraps membership and [`view`] builds the map.
-//! The protocol is described in `docs/gossip.md`.
+//! The protocol is described in `overlay/src/gossip/README.md`.
 //!
 //! Output is deterministic: the same seed, calls and times produce identical datagrams.
 

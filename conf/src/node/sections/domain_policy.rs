@@ -20,7 +20,7 @@ impl Default for DomainPolicyConfig {
 
 pub(crate) const SCHEMA: Section = Section {
     name: "domain_policy",
-    doc: "Policy rules with `domainNames`. See [domain-policies.md](domain-policies.md).",
+    doc: "Policy rules with `domainNames`. See [policies by domain name](policy.md#policies-by-domain-name).",
     fields: &[Field {
         name: "lifetime_min_s",
         kind: Kind::Whole { min: 1, max: 604_800, unit: "seconds" },

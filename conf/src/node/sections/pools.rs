@@ -12,7 +12,7 @@ pub(crate) const POOLS_MAX: usize = 64;
 
 pub(crate) const SCHEMA: Section = Section {
     name: "pools.NAME",
-    doc: "A named [pool of LoadBalancer IPs](address-pools.md). There can be 64. NAME consists of \
+    doc: "A named [pool of LoadBalancer IPs](load-balancers.md#named-pools). There can be 64. NAME consists of \
           lower-case letters, digits, `-` and `.`; put it in quotes if it has a dot. The pools must \
           be the same on all nodes.",
     fields: &[

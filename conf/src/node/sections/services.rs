@@ -129,7 +129,7 @@ pub(crate) const SCHEMA: Section = Section {
                 count_max: 16,
             },
             default: Omitted::Fixed,
-            doc: "Ranges for LoadBalancer IPs. They form the [pool](address-pools.md) named \
+            doc: "Ranges for LoadBalancer IPs. They form the [pool](load-balancers.md#named-pools) named \
                   `default`, with the default settings. Every address in a range can be allocated \
                   and must be otherwise unused. Without any pool, a LoadBalancer Service has only \
                   the IPs listed in its status.",

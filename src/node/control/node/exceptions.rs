@@ -2,7 +2,7 @@
 //!
 //! When a node loses its lease, its pods keep their addresses. These stay routed to the node while
 //! the subnet's new holder grants them, which it does unless its own pods use them. See
-//! `docs/gossip.md`.
+//! `overlay/src/gossip/README.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! `weft lab serve`: the protocol of `docs/lab-protocol.md`, for test clients.
+//! `weft lab serve`: the protocol of `src/programs/cli/lab/serve/README.md`, for test clients.
 //!
 //! The process has the lab's privileges, and passes sockets to a client that has none.
 

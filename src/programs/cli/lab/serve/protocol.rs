@@ -1,4 +1,4 @@
-//! The requests of a test client, in `docs/lab-protocol.md`.
+//! The requests of a test client, in `src/programs/cli/lab/serve/README.md`.
 
 use std::path::PathBuf;
 
