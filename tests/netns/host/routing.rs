@@ -1,6 +1,6 @@
 //! Weft beside the routes and routing tables of other programs.
 
-use lab::WORLD;
+use lab::UNDERLAY;
 
 use super::{assert_no_problems, assert_recovers, cluster, on_node};
 use crate::common::service::udp_socket;
@@ -17,6 +17,9 @@ fn the_table_of_a_vpn_takes_no_part_of_the_ranges() {
         on_node(&lab, &format!("ip route add {taken} dev vpn table 52"));
     }
     on_node(&lab, "ip rule add priority 5270 lookup 52; ip -6 rule add priority 5270 lookup 52");
+    eventually("Weft has its rules in both families", || {
+        ["to 10.244.0.0/16", "to fd00:10:244::/56"].iter().all(|range| rules().contains(range))
+    });
     assert_recovers(&lab, "the VPN has started");
     assert_no_problems(&lab);
     assert!(on_node(&lab, "ip route get 10.1.2.3").contains("dev vpn"), "the VPN keeps the rest");
@@ -48,7 +51,7 @@ fn a_conflict_is_found_among_more_changes_than_the_kernel_reports() {
 fn a_router_does_not_get_an_unused_address_of_a_pool_back() {
     require_programs(&[SYSCTL]);
     let lab = cluster("pool-loop", "[pools.routed]\naddresses = ['198.51.100.0/29']\n");
-    let [node, router] = ["n1", WORLD].map(|place| lab.namespace(place).unwrap());
+    let [node, router] = ["n1", UNDERLAY].map(|place| lab.namespace(place).unwrap());
     run(&router, "ip route add 198.51.100.0/28 via 192.168.77.1");
     on_node(&lab, "sysctl -w net.ipv4.ip_forward=1");
 
