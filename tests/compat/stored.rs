@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use flowlog::Log;
 use jiff::Timestamp;
-use kernel::host::host_guard::HostGuard;
 use lab::{Labs, fault_status};
 use objects::source::history::History;
 use objects::source::scan::Found;
 use objects::source::scan_loop::Scan;
 use overlay::pods::saved;
+use plan::outputs::host_guard::HostGuard;
 use serde_json::{from_value, json};
 
 use crate::common::{require_labs, within};

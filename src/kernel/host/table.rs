@@ -8,6 +8,7 @@ use std::io;
 use std::time::Instant;
 
 use plan::outputs::host::Table;
+use plan::outputs::host_guard::HostGuard;
 use plan::outputs::neighbor_guard::NeighborGuard;
 use plan::outputs::ruleset::neighbor_guard::COUNTER;
 use plan::outputs::ruleset::{Contents, Edit, Ruleset, Support, egress};
@@ -15,7 +16,7 @@ use plan::paths::egress::EgressRules;
 
 use api::check::NO_REWRITES;
 
-use super::host_guard::{HostGuard, OwnedTable};
+use super::host_guard::OwnedTable;
 use super::inventory::Inventory;
 use super::neighbor_guard::{self, Drops};
 use super::netlink::{Family, NftChanges, NftMonitor};

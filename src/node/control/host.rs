@@ -14,7 +14,6 @@ use ipam::Attachment;
 use ipnetwork::IpNetwork;
 use kernel::host::conntrack::{Cleaner, Stale, StaleEgress};
 use kernel::host::desired::DesiredHost;
-use kernel::host::host_guard::HostGuard;
 use kernel::host::iptables::{self, AcceptRules};
 use kernel::host::reconciler::{Outcome, Part, Reconciler};
 use kernel::host::{self, Host, forwarding, link_local, nft, subnets};
@@ -22,6 +21,7 @@ use plan::addresses;
 use plan::compile::exposure::Exposed;
 use plan::inputs::host::{Firewall, Host as Observed, Subnet, Subnets};
 use plan::outputs::host::{Floating, HostState};
+use plan::outputs::host_guard::HostGuard;
 use plan::paths::egress::EgressRules;
 use tokio::sync::watch;
 use vswitch::runtime::engine::Port;
@@ -218,10 +218,10 @@ impl HostNetwork {
             self.conntrack.remove(Stale { subnets, ..Stale::default() });
         }
 
-        if (is_new || steers)
-            && let Some(guard) = HostGuard::of(&self.desired)
-        {
-            self.guard.set(guard, &mut self.reconciler);
+        let table = self.desired.table.as_ref().filter(|_| is_new || steers);
+        if let Some(host) = table.and_then(|table| table.host.as_ref()) {
+            let exposed = self.desired.steering.iter().flat_map(|steering| steering.items());
+            self.guard.set(HostGuard::of(host, exposed), &mut self.reconciler);
         }
         is_new
     }

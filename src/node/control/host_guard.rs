@@ -6,9 +6,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use conf::{EncryptionMode, NodeConfig};
-use kernel::host::host_guard::{self, HostGuard};
+use kernel::host::host_guard;
 use kernel::host::reconciler::Reconciler;
 use overlay::state_file;
+use plan::outputs::host_guard::HostGuard;
 
 /// The name of the file in the state directory.
 pub(crate) const FILE: &str = "host-guard.json";
@@ -19,7 +20,7 @@ pub(crate) fn guard_host(config: &NodeConfig) -> Result<()> {
     if guard.is_empty() {
         return Ok(());
     }
-    guard.load_for_boot().context("cannot load the nftables table weft.guard")
+    host_guard::load_for_boot(&guard).context("cannot load the nftables table weft.guard")
 }
 
 fn read(config: &NodeConfig) -> Result<HostGuard> {

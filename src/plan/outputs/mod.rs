@@ -3,6 +3,7 @@
 pub mod closed_ranges;
 mod container_subnets;
 pub mod host;
+pub mod host_guard;
 pub mod kernel;
 mod kube_proxy;
 mod missed_rule;

@@ -155,9 +155,10 @@ pub fn input_rules(input: &[u8]) {
 
 /// Parses `host-guard.json`. Whatever is accepted must fit a netlink socket's default send buffer.
 pub fn host_guard(input: &[u8]) {
-    let Ok(guard) = serde_json::from_slice::<kernel::host::host_guard::HostGuard>(input) else {
+    let Ok(guard) = serde_json::from_slice::<plan::outputs::host_guard::HostGuard>(input) else {
         return;
     };
 
-    assert!(guard.boot_transactions().iter().all(|transaction| transaction.len() < 200_000));
+    let transactions = kernel::host::host_guard::boot_transactions(&guard);
+    assert!(transactions.iter().all(|transaction| transaction.len() < 200_000));
 }

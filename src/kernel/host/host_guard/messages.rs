@@ -16,12 +16,13 @@ use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
+use plan::outputs::host_guard::HostGuard;
 use plan::outputs::ruleset::detour::{DIRECT_LABEL, TUNNELLED_LABEL};
 use plan::outputs::ruleset::stage;
 
+use super::Table;
 use super::expression::{self, End, PORT_LEN, Steps};
 use super::ranges::{Element, Kind, PROTOCOLS, Set};
-use super::{HostGuard, Table};
 
 const NFNL_SUBSYS_NFTABLES: u16 = 10;
 const NFTA_LIST_ELEM: u16 = 1;

@@ -7,10 +7,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
 use plan::inputs::attributes::HostPortRange;
+use plan::outputs::host_guard::{HostGuard, NodePort};
 use plan::outputs::ruleset::word;
 use vswitch::service::Protocol;
 
-use super::{HostGuard, NodePort, Table};
+use super::Table;
 
 pub(super) const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
 
