@@ -287,7 +287,7 @@ impl Scenario {
                 "iptables DOCKER-USER -s {OUTSIDE} -p tcp -m conntrack --ctorigdstport 800{number} -j DROP"
             ),
             2 => format!(
-                "iptables PREROUTING -t nat -p tcp --dport 810{number} -j REDIRECT --to-ports 800{number}"
+                "iptables DOCKER-USER -i eth0 -p tcp -m conntrack --ctstate DNAT --ctorigdstport 800{number} -j DROP"
             ),
             3 => format!("iptables {closed}"),
             4 => format!("iptables OUTPUT -d {subnet} -p tcp --dport 7 -j DROP"),

@@ -126,7 +126,6 @@ fn host_port_is_shared_by_address_and_protocol() {
     for client in [WORLD, "n2", "n2-p1", "n1-p1"] {
         let namespace = lab.namespace(client).unwrap();
         assert_eq!(server(tcp(&namespace, at(V4, 54323))), "pod2", "{client}");
-        assert!(tcp(&namespace, at("240.119.255.1", 54323)).is_err(), "{client}");
     }
     for (pod, gone) in pods.iter().zip(["127.0.0.1", V4]) {
         pod.del();

@@ -225,7 +225,7 @@ fn a_node_connects_from_ports_that_are_also_frontends() {
     let holder = add_pod_with_host_port(&mut lab, "n1", "grpc", (40_051, PORT));
     serve(&lab, &holder, PORT);
     serve(&lab, CLIENT, PORT);
-    let [node, world] = ["n1", WORLD].map(|name| lab.namespace(name).unwrap());
+    let node = lab.namespace("n1").unwrap();
     for port in [40_051, 30_080] {
         let mut external = Connection::open_from(&node, port, at(WORLD_SERVER)).unwrap();
         assert_eq!(external.again().unwrap().server, WORLD);
@@ -241,16 +241,6 @@ fn a_node_connects_from_ports_that_are_also_frontends() {
             assert_eq!(Connection::of(socket.into()).unwrap().again().unwrap().server, pod);
         }
     }
-
-    // After conntrack has lost an entry, the pod may be the first to send.
-    let client = udp_socket(&world, at("192.168.77.1:40051")).unwrap();
-    nft(
-        &node,
-        "table ip t { chain c { type filter hook prerouting priority raw; udp dport 40051 notrack; }; }",
-    );
-    assert_eq!(ask(&client).unwrap().server, holder);
-    nft(&node, "delete table ip t");
-    assert_eq!(ask(&client).unwrap().server, holder);
     lab.finish();
 }
 

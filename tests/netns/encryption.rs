@@ -601,7 +601,7 @@ fn pods_and_hosts_find_node_ports_at_the_same_further_addresses() {
             })
         });
 
-        // The host steers a new address only after the switch has it.
+        // The host serves a new address only after the switch has it.
         eventually("an external client gets there too", || {
             tcp(&lab.namespace(UNDERLAY).unwrap(), to).is_ok_and(|it| it.server == server)
         });

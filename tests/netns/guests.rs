@@ -7,12 +7,12 @@ use std::process::Command;
 
 use api::ports::{AddedPort, PortSpec};
 use lab::probe::Ping;
-use lab::{Lab, LabConfig, Namespace};
+use lab::{Lab, LabConfig, Namespace, WORLD};
 use plan::explain::{Query, Verdict};
 
 use crate::common::manual::{script, shell};
 use crate::common::place::{gateways, pod};
-use crate::common::service::{serve, serve_in, tcp};
+use crate::common::service::{expose, serve, serve_in, tcp};
 use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
 
 const MAC: &str = "52:54:00:00:00:01";
@@ -136,6 +136,15 @@ fn a_router_forwards_only_for_its_prefixes() {
             tcp(&guest, to).is_ok_and(|reply| reply.seen == IpAddr::from([172, 20, 0, 1]))
         });
     }
+
+    serve_in(&guest, "behind", 80);
+    expose(&lab, 30_080, [172, 20, 0, 1].into());
+    let world = lab.namespace(WORLD).unwrap();
+    for node in [1, 2] {
+        let node_port = SocketAddr::from(([192, 168, 77, node], 30_080));
+        eventually("a NodePort leads to the prefix", || tcp(&world, node_port).is_ok());
+    }
+
     // The first addresses of a prefix are not those of a node, which policies would admit.
     let deny = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny, namespace: lab}, spec: {podSelector: {matchLabels: {lab/pod: n2-p1}}}}";
     fs::write(lab.manifests().join("deny.yaml"), deny).unwrap();

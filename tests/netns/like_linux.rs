@@ -308,7 +308,7 @@ fn a_connection_outlives_its_node_port_and_external_ip() {
 
     fs::remove_file(manifest).unwrap();
     for node in &clients[1..] {
-        eventually("the ports are no longer steered", || {
+        eventually("the ports are no longer served", || {
             !run(node, "nft list set inet weft node_ports4").contains("30080")
         });
     }

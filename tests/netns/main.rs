@@ -24,6 +24,7 @@ mod encryption;
 mod explain;
 mod fast_path;
 mod flow_log;
+mod frontends;
 mod guests;
 mod health;
 mod host;

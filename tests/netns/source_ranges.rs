@@ -38,7 +38,7 @@ fn load_balancer_ip_is_admitted_only_if_the_ranges_include_the_node() {
 
     // The node's loopback address does not count.
     allow("192.168.77.2/32, 127.0.0.0/8");
-    eventually("the source is denied", || send() && lab.dropped("n1", Reason::SourceRange) > 0);
+    eventually("the source is denied", || !send() && lab.dropped("n1", Reason::SourceRange) > 0);
     assert!(server.recv(&mut [0]).is_err());
     allow("192.168.77.1/32");
     eventually("the source is admitted", || send() && server.recv(&mut [0]).is_ok());

@@ -26,7 +26,7 @@ pub use self::egress::{EgressPath, EgressTable};
 pub use self::guests::Guest;
 pub use self::links::LinkedRange;
 pub use self::next_hops::NextHop;
-pub use self::precautions::{NewFrontends, PortRange, Precautions};
+pub use self::precautions::{PortRange, Precautions};
 use crate::ix::{NodeIx, PortIx};
 use crate::mac::Mac;
 use crate::observe::Observer;

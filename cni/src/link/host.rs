@@ -39,7 +39,7 @@ pub struct HostInterface {
     pub addresses: Vec<IpAddr>,
     /// Ranges routed to the switch.
     pub ranges: Vec<IpNetwork>,
-    /// Steering address ranges, which replace the real destination during routing. Oversized
+    /// Ranges of addresses that replace the real destination during routing. Oversized
     /// packets go to the switch too, because an ICMP error from the kernel would quote an address
     /// that the sender does not know.
     pub ways: Vec<IpNetwork>,

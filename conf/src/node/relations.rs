@@ -19,6 +19,7 @@ pub(crate) fn check(config: &NodeConfig, findings: &mut Findings) {
     encryption(config, findings);
     sites(config, findings);
     bgp(config, findings);
+    firewall(config, findings);
     static_peers(config, findings);
     ports(config, findings);
     ranges(config, findings);
@@ -40,6 +41,15 @@ pub(crate) fn check(config: &NodeConfig, findings: &mut Findings) {
             let path = format!("{section}.{field}");
             findings.contradiction(&[&path], format!("{path} cannot be used"), why, "change it");
         }
+    }
+}
+
+fn firewall(config: &NodeConfig, findings: &mut Findings) {
+    if !config.firewall.show_endpoints {
+        let what = "firewall.show_endpoints cannot be false";
+        let why = "the host's filter rules always see the endpoint of a NodePort or host port";
+        let fix = "match such ports with `--ctorigdstport` in those rules, and remove the setting";
+        findings.contradiction(&["firewall.show_endpoints"], what, why, fix);
     }
 }
 

@@ -7,6 +7,7 @@
 //! ```
 
 pub mod directory;
+mod exposed;
 mod file;
 #[cfg(test)]
 mod fixtures;

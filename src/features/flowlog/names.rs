@@ -12,6 +12,7 @@ use vswitch::pipeline::metered::Metered;
 use vswitch::policy::{Direction, DirectionVerdict, Why};
 use vswitch::tables::{Route, Tables};
 
+use crate::exposed::Exposed;
 use crate::intern::Interner;
 use crate::model::{Edge, Kind, Party, Path, Rule, Verdict};
 use crate::tracker::Network;
@@ -47,6 +48,7 @@ pub(crate) struct Names {
     pods: HashMap<IpAddr, KnownPod>,
     /// The generation of the tables whose local pods are known.
     generation: u64,
+    exposed: Exposed,
 }
 
 #[derive(Debug)]
@@ -131,7 +133,8 @@ impl Naming<'_> {
             return None;
         }
         let service =
-            connection.service(tables).map(|service| service.name().trim_end_matches(':'));
+            connection.service(tables).or_else(|| self.names.exposed.service(connection, tables));
+        let service = service.map(|service| service.name().trim_end_matches(':'));
         let (client, client_pod) =
             self.party(connection.client, || external_client(connection.client));
         let (server, server_pod) = if connection.lacks_endpoint {

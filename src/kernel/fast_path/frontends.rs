@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use aya::maps::{self, MapData};
 use plan::outputs::kernel::View;
 use vswitch::pipeline::cache::frontends::{self, Answer, Answers, NodePorts, Place};
-use vswitch::service::{Algorithm, Family, FrontendKind, Protocol, Service, TrafficPolicy};
+use vswitch::service::{Algorithm, Family, Protocol, Service, TrafficPolicy};
 use vswitch::wire::udp::TFTP_PORT;
 
 use super::abi::{self, Frontend, FrontendKey, Pool, answer, selection};
@@ -124,7 +124,7 @@ impl Frontends {
                 let frontend = inherited.map_or_else(|| self.frontend(service, &answers), Ok)?;
                 wanted.insert(key, Frontend { has_ranges, ..frontend });
             }
-            if spec.frontends.iter().any(|frontend| frontend.kind() != FrontendKind::ClusterIp) {
+            if service.is_exposed() {
                 let remote =
                     service.members(service.cluster()).filter(|endpoint| !endpoint.is_local);
                 self.exposed.extend(remote.map(|endpoint| endpoint.address));

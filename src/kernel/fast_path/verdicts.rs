@@ -96,6 +96,11 @@ fn free_roles(checker: &Checker<'_>) -> HashSet<Question> {
     free
 }
 
+/// Whether all clients may reach another node's `pod` through this one, with any protocol.
+fn is_open(checker: &Checker<'_>, pod: IpAddr) -> bool {
+    checker.is_unguarded(pod) && !checker.tables.has_egress_rules(pod)
+}
+
 /// Returns `None` if the answer is no.
 fn answer(
     view: &View,
@@ -107,12 +112,13 @@ fn answer(
     let has = |form| question.form & form != 0;
     let (client, endpoint) = if has(form::TO_OUTSIDE) { (subject, peer) } else { (peer, subject) };
     // A datagram for such a pod may be a reply to the egress address that this node holds.
-    if has(form::FOR_ROUTED_CLIENT) && checker.tables.has_egress_rules(endpoint) {
+    let may_be_reply = has(form::FOR_ROUTED_CLIENT) && question.protocol != tcp::PROTOCOL;
+    if may_be_reply && checker.tables.has_egress_rules(endpoint) {
         return None;
     }
 
     if question.form == OPEN_TO_ROUTED_CLIENTS {
-        let is_open = checker.is_unguarded(subject) && zones::is_end(checker.tables, subject);
+        let is_open = is_open(checker, subject) && zones::is_end(checker.tables, subject);
         return is_open
             .then(|| Answer { key_len: key_len(subject.into()), grant: grant::ORDINARY });
     }
@@ -171,7 +177,7 @@ impl Verdicts {
         question: Question,
     ) -> Result<()> {
         let subject = abi::ip(question.subject);
-        let is_open = question.form & form::FOR_ROUTED_CLIENT != 0 && checker.is_unguarded(subject);
+        let is_open = question.form & form::FOR_ROUTED_CLIENT != 0 && is_open(checker, subject);
         let question = if is_open { about(subject, OPEN_TO_ROUTED_CLIENTS) } else { question };
 
         let mut basis = Basis::default();
@@ -223,7 +229,7 @@ impl Verdicts {
         let is_incomplete = checker.tables.is_incomplete();
         let stays = |pod: &IpAddr| {
             (is_incomplete && checker.tables.policies().subject(*pod).is_none())
-                || ((is_incomplete || exposed.contains(pod)) && checker.is_unguarded(*pod))
+                || ((is_incomplete || exposed.contains(pod)) && is_open(checker, *pod))
         };
         revoked.extend(self.unguarded.extract_if(|pod| !stays(pod)).map(unguarded_key));
         let free = free_roles(checker);
@@ -237,7 +243,7 @@ impl Verdicts {
 
         for pod in exposed {
             if self.unguarded.len() < UNGUARDED_MAX
-                && checker.is_unguarded(*pod)
+                && is_open(checker, *pod)
                 && self.unguarded.insert(*pod)
             {
                 self.map.insert(&unguarded_key(*pod), grant::ORDINARY, 0)?;

@@ -1,7 +1,10 @@
 //! Removal of stale entries from the kernel's conntrack table.
 //!
 //! An entry lives as long as either side sends, so a UDP peer can keep one that leads to a deleted
-//! pod forever. Constants are from `linux/netfilter/nfnetlink_conntrack.h`.
+//! pod forever.
+
+mod entry;
+pub mod frontends;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,29 +13,19 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use ipnetwork::IpNetwork;
-use netlink_packet_core::{NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use plan::outputs::host::Floating;
+use plan::outputs::stale_flows::{Change, Flow};
 use plan::paths::egress::EgressRules;
 use rustix::net::netlink::NETFILTER;
+use vswitch::service::Protocol;
 
-use super::netlink::{Socket, attribute, encode};
+use self::entry::Entry;
+use super::netlink::Socket;
 
 /// Message types: the subsystem in the high byte.
 const IPCTNL_MSG_CT_GET: u16 = 1 << 8 | 1;
 const IPCTNL_MSG_CT_DELETE: u16 = 1 << 8 | 2;
-
-const CTA_TUPLE_ORIG: u16 = 1;
-const CTA_TUPLE_REPLY: u16 = 2;
-const CTA_STATUS: u16 = 3;
-const CTA_ID: u16 = 12;
-const CTA_ZONE: u16 = 18;
-const CTA_TUPLE_IP: u16 = 1;
-const CTA_TUPLE_PROTO: u16 = 2;
-/// The source address, for IPv4 and IPv6. The destination is the next attribute.
-const CTA_IP_SRC: [u16; 2] = [1, 3];
-const CTA_PROTO_NUM: u16 = 1;
-const CTA_PROTO_SRC_PORT: u16 = 2;
-const CTA_PROTO_DST_PORT: u16 = 3;
 
 /// Maximum number of queued requests. A full queue blocks the caller.
 const QUEUE_MAX: usize = 1024;
@@ -46,8 +39,8 @@ const DUMP_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Stale {
     /// Released pod addresses. Matches entries with one of them at either end.
     pub addresses: BTreeSet<IpAddr>,
-    /// Newly steered UDP ports. Matches entries whose replies arrive at one of them.
-    pub udp_ports: BTreeSet<(IpAddr, u16)>,
+    /// The changes of the host's frontends.
+    pub frontends: Vec<Change>,
     /// The addresses of a new pod. Their removal cannot wait, or it would hit that pod's connections.
     pub assigned: BTreeSet<IpAddr>,
     /// The entries that a change of egress addresses has made stale.
@@ -127,7 +120,7 @@ fn collect(requests: &mpsc::Receiver<Stale>, mut deadline: Instant) -> Option<St
             deadline = Instant::now();
         }
         stale.addresses.extend(more.addresses);
-        stale.udp_ports.extend(more.udp_ports);
+        stale.frontends.extend(more.frontends);
         stale.subnets.extend(more.subnets);
         stale.floating = more.floating.or(stale.floating);
         if !more.egress.pods.is_empty() {
@@ -156,10 +149,8 @@ pub struct Moved {
 
 /// Removes the entries that still do, in the calling thread's namespace.
 pub fn remove_moved(moved: &BTreeSet<Moved>) {
-    let is_stale = |entry: &[u8]| {
-        let [_, address] = addresses(attribute(entry, CTA_TUPLE_ORIG)?)?;
-        let [former_pod, _] = addresses(attribute(entry, CTA_TUPLE_REPLY)?)?;
-        Some(moved.contains(&Moved { address, former_pod }))
+    let is_stale = |entry: &Entry<'_>| {
+        moved.contains(&Moved { address: entry.destination.0, former_pod: entry.server.0 })
     };
     if let Err(error) = remove(is_stale) {
         warn(&error);
@@ -176,36 +167,31 @@ pub fn remove_unanswered(subnets: &BTreeSet<IpNetwork>) {
 
 /// Likewise for the connections from `clients`.
 pub fn remove_unanswered_from(clients: &BTreeSet<IpAddr>) {
-    let is_stale = |entry: &[u8]| {
-        let [client, _] = addresses(attribute(entry, CTA_TUPLE_ORIG)?)?;
-        Some(is_unanswered(entry)? && clients.contains(&client))
-    };
-    if let Err(error) = remove(is_stale) {
+    if let Err(error) = remove(|entry| !entry.is_answered && clients.contains(&entry.client.0)) {
         warn(&error);
     }
 }
 
-fn is_unanswered_by(entry: &[u8], subnets: &BTreeSet<IpNetwork>) -> Option<bool> {
-    let [_, server] = addresses(attribute(entry, CTA_TUPLE_ORIG)?)?;
-    Some(is_unanswered(entry)? && subnets.iter().any(|subnet| subnet.contains(server)))
+fn is_unanswered_by(entry: &Entry<'_>, subnets: &BTreeSet<IpNetwork>) -> bool {
+    !entry.is_answered && subnets.iter().any(|subnet| subnet.contains(entry.destination.0))
 }
 
-fn is_unanswered(entry: &[u8]) -> Option<bool> {
-    const IPS_SEEN_REPLY: u32 = 1 << 1;
-
-    let status = u32::from_be_bytes(attribute(entry, CTA_STATUS)?.try_into().ok()?);
-    Some(status & IPS_SEEN_REPLY == 0)
-}
-
-fn remove(is_stale: impl Fn(&[u8]) -> Option<bool>) -> io::Result<()> {
-    let mut socket = Socket::open(Some(NETFILTER), &[])?;
-    let mut keys = Vec::new();
+/// Passes each entry to `visit`, with its address family.
+fn list(mut visit: impl FnMut(u8, &Entry<'_>)) -> io::Result<()> {
     // Family 0 lists both IPv4 and IPv6.
-    socket.exchange(IPCTNL_MSG_CT_GET, NLM_F_DUMP, 0, &[], |family, entry| {
-        if is_stale(entry) == Some(true) {
-            keys.push((family, key(entry)));
+    let mut socket = Socket::open(Some(NETFILTER), &[])?;
+    socket.exchange(IPCTNL_MSG_CT_GET, NLM_F_DUMP, 0, &[], |family, attributes| {
+        if let Some(entry) = Entry::read(attributes) {
+            visit(family, &entry);
         }
-    })?;
+    })
+}
+
+fn remove(is_stale: impl Fn(&Entry<'_>) -> bool) -> io::Result<()> {
+    let mut keys = Vec::new();
+    list(|family, entry| keys.extend(is_stale(entry).then(|| (family, entry.key()))))?;
+
+    let mut socket = Socket::open(Some(NETFILTER), &[])?;
     for (family, key) in keys {
         match socket.exchange(IPCTNL_MSG_CT_DELETE, NLM_F_ACK, family, &key?, |_, _| {}) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -217,78 +203,42 @@ fn remove(is_stale: impl Fn(&[u8]) -> Option<bool>) -> io::Result<()> {
 
 impl Stale {
     fn is_empty(&self) -> bool {
-        self.addresses.is_empty() && !self.is_urgent()
+        self.addresses.is_empty() && self.frontends.is_empty() && !self.is_urgent()
     }
 
     fn is_urgent(&self) -> bool {
-        !self.udp_ports.is_empty()
+        self.frontends.iter().any(|change| change.concerns(Protocol::Udp))
             || !self.egress.pods.is_empty()
             || self.floating.is_some()
             || !self.subnets.is_empty()
     }
 
-    fn matches(&self, entry: &[u8]) -> Option<bool> {
-        let (original, reply) =
-            (attribute(entry, CTA_TUPLE_ORIG)?, attribute(entry, CTA_TUPLE_REPLY)?);
-        let ([client, destination], [server, reply_to]) = (addresses(original)?, addresses(reply)?);
-        let is_to_port =
-            udp_destination(reply).is_some_and(|port| self.udp_ports.contains(&(reply_to, port)));
-        let is_released = self.addresses.contains(&client) || self.addresses.contains(&server);
-        let is_misled = self.floating.as_ref().is_some_and(|own| {
-            udp_destination(original).is_some_and(|port| own.ports.contains(&port))
-                && ![destination, own.underlay].contains(&server)
+    fn matches(&self, entry: &Entry<'_>) -> bool {
+        let Entry { client, destination, server, seen_as, is_answered, .. } = *entry;
+        let is_released = self.addresses.contains(&client.0) || self.addresses.contains(&server.0);
+
+        let floating = self.floating.as_ref().filter(|_| entry.is_udp());
+        let is_misled = floating.is_some_and(|own| {
+            own.ports.contains(&destination.1) && ![destination.0, own.underlay].contains(&server.0)
+        });
+        let is_displaced = floating.is_some_and(|own| {
+            let was_own = client.0 == own.underlay && own.ports.contains(&client.1);
+            seen_as.0 == own.underlay && was_own != own.ports.contains(&seen_as.1)
         });
 
-        let is_displaced = self.floating.as_ref().is_some_and(|own| {
-            let is_own = |port: Option<u16>| port.is_some_and(|port| own.ports.contains(&port));
-            let was_own = client == own.underlay && is_own(udp_port(original, CTA_PROTO_SRC_PORT));
-            reply_to == own.underlay && was_own != is_own(udp_destination(reply))
+        let is_for_frontend = entry.protocol.is_some_and(|protocol| {
+            let flow =
+                Flow { protocol, client: client.0, destination, server, seen_as, is_answered };
+            self.frontends.iter().any(|change| change.is_stale(&flow))
         });
 
-        Some(
-            is_released
-                || is_displaced
-                || is_to_port
-                || is_misled
-                || is_unanswered_by(entry, &self.subnets) == Some(true)
-                || self.egress.matches(client, destination, reply_to),
-        )
+        is_released
+            || is_displaced
+            || is_for_frontend
+            || is_misled
+            || is_unanswered_by(entry, &self.subnets)
+            || self.egress.matches(client.0, destination.0, seen_as.0)
     }
-}
-
-/// Returns the attributes that identify exactly this entry. A request without a tuple would flush
-/// the whole table.
-fn key(entry: &[u8]) -> io::Result<Vec<u8>> {
-    let tuple = attribute(entry, CTA_TUPLE_ORIG).ok_or(io::ErrorKind::InvalidData)?;
-    let mut key = encode(CTA_TUPLE_ORIG | NLA_F_NESTED, tuple)?;
-    for kind in [CTA_ID, CTA_ZONE] {
-        if let Some(value) = attribute(entry, kind) {
-            key.extend(encode(kind, value)?);
-        }
-    }
-    Ok(key)
-}
-
-/// Returns the source and destination address of a tuple.
-fn addresses(tuple: &[u8]) -> Option<[IpAddr; 2]> {
-    let ip = attribute(tuple, CTA_TUPLE_IP)?;
-    let address = |kind| {
-        let bytes = attribute(ip, kind)?;
-        let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-        v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
-    };
-    CTA_IP_SRC.into_iter().find_map(|source| Some([address(source)?, address(source + 1)?]))
-}
-
-fn udp_destination(tuple: &[u8]) -> Option<u16> {
-    udp_port(tuple, CTA_PROTO_DST_PORT)
-}
-
-fn udp_port(tuple: &[u8], kind: u16) -> Option<u16> {
-    let transport = attribute(tuple, CTA_TUPLE_PROTO)?;
-    let port = attribute(transport, kind)?.try_into().ok()?;
-    let is_udp = attribute(transport, CTA_PROTO_NUM)? == [vswitch::wire::udp::PROTOCOL];
-    is_udp.then(|| u16::from_be_bytes(port))
 }
 
 #[cfg(test)]

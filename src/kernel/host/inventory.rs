@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use plan::outputs::ruleset::Ruleset;
+use plan::outputs::ruleset::{Ruleset, Set, frontends};
 
 use super::netlink::{Family, NFT_MSG_GETCHAIN, NFT_MSG_GETOBJ, NftMonitor, attribute, text};
 
@@ -21,6 +21,7 @@ const NFTA_CHAIN_HOOK: u16 = 4;
 const NFTA_SET_NAME: u16 = 2;
 const NFTA_SET_FLAGS: u16 = 3;
 const NFTA_SET_HANDLE: u16 = 16;
+const NFTA_OBJ_NAME: u16 = 2;
 const NFTA_OBJ_TYPE: u16 = 3;
 const NFTA_OBJ_HANDLE: u16 = 6;
 
@@ -47,12 +48,24 @@ struct Object {
     is_dynamic: bool,
 }
 
+impl Object {
+    fn is_for_endpoints(&self) -> bool {
+        self.name.starts_with(frontends::PREFIX)
+    }
+}
+
+#[derive(Debug)]
+struct Counter {
+    handle: u64,
+    is_for_endpoints: bool,
+}
+
 /// What a table contains, apart from rules and elements.
 #[derive(Debug)]
 pub(super) struct Inventory {
     /// Sets come first, because a map's elements may refer to chains.
     objects: Vec<Object>,
-    counter_handles: Vec<u64>,
+    counters: Vec<Counter>,
 }
 
 impl Inventory {
@@ -60,18 +73,33 @@ impl Inventory {
     pub(super) fn read(monitor: &mut NftMonitor, table: &str) -> io::Result<Self> {
         let mut objects = monitor.list(NFT_MSG_GETSET, Family::Inet, table, named_set)?;
         objects.extend(monitor.list(NFT_MSG_GETCHAIN, Family::Inet, table, chain)?);
-        let counter_handles = monitor.list(NFT_MSG_GETOBJ, Family::Inet, table, counter_handle)?;
-        Ok(Self { objects, counter_handles })
+        let counters = monitor.list(NFT_MSG_GETOBJ, Family::Inet, table, counter)?;
+        Ok(Self { objects, counters })
+    }
+
+    /// Whether the table has the maps for the endpoints of frontends.
+    pub(super) fn has_endpoints(&self) -> bool {
+        self.objects.iter().any(Object::is_for_endpoints)
     }
 
     /// Returns the commands that prepare `table` for `ruleset`.
     /// Dynamic sets keep their elements, and counters restart from zero.
     pub(super) fn clearing(&self, table: &str, ruleset: &Ruleset) -> String {
         let declared = declarations(ruleset);
-        let mut commands = format!("table inet {table}\nflush table inet {table}\n");
+        let inherits = ruleset.sets.iter().any(Set::is_inherited);
+        let replaced = || self.objects.iter().filter(|it| !(inherits && it.is_for_endpoints()));
+
+        let mut commands = format!("table inet {table}\n");
+        if inherits {
+            let chains =
+                replaced().filter(|it| [Kind::BaseChain, Kind::RegularChain].contains(&it.kind));
+            commands.extend(chains.map(|it| format!("flush chain inet {table} {}\n", it.name)));
+        } else {
+            commands += &format!("flush table inet {table}\n");
+        }
 
         // Another program may have chosen the name of an undeclared object, so its handle is used.
-        for Object { kind, name, handle, is_dynamic } in &self.objects {
+        for Object { kind, name, handle, is_dynamic } in replaced() {
             let is_declared = declared.contains(&Declaration { kind: *kind, name });
             commands += &match kind {
                 Kind::Set | Kind::Map if !is_declared => {
@@ -86,7 +114,9 @@ impl Inventory {
             };
         }
 
-        for handle in &self.counter_handles {
+        for Counter { handle, .. } in
+            self.counters.iter().filter(|it| !(inherits && it.is_for_endpoints))
+        {
             commands += &format!("delete counter inet {table} handle {handle}\n");
         }
         commands
@@ -135,9 +165,13 @@ fn named_set(attributes: &[u8]) -> Option<Object> {
     })
 }
 
-fn counter_handle(attributes: &[u8]) -> Option<u64> {
+fn counter(attributes: &[u8]) -> Option<Counter> {
     let is_counter = number(attributes, NFTA_OBJ_TYPE)? == NFT_OBJECT_COUNTER;
-    handle(attributes, NFTA_OBJ_HANDLE).filter(|_| is_counter)
+    let handle = handle(attributes, NFTA_OBJ_HANDLE).filter(|_| is_counter)?;
+
+    let name = text(attribute(attributes, NFTA_OBJ_NAME));
+    let is_for_endpoints = frontends::REFUSALS.iter().any(|reason| name == Some(reason.as_str()));
+    Some(Counter { handle, is_for_endpoints })
 }
 
 fn number(attributes: &[u8], kind: u16) -> Option<u32> {

@@ -16,7 +16,6 @@ mod user_rules;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::ops::RangeInclusive;
 use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
@@ -24,8 +23,10 @@ use std::{fs, io};
 use cni::link::{LinkError, Netlink};
 use ipnetwork::IpNetwork;
 use plan::inputs::ports::ProxiedPort;
+use plan::outputs::ruleset::frontends;
 
 use self::input_rules::Protection;
+pub use self::port_rules::Redirect;
 pub(super) use self::rule::COMMENT_PREFIX;
 use self::rule::{Comparison, Rule};
 pub use self::user_rules::UserRules;
@@ -79,15 +80,22 @@ impl AcceptRules {
         Self { rules, interface, proxied: Vec::new() }
     }
 
+    /// Also accepts the connections that Weft's DNAT leads to another machine, in the families of `gateways`.
+    #[must_use]
+    pub fn with_foreign_endpoints(mut self, gateways: &[IpAddr]) -> Self {
+        self.rules.extend(gateways.iter().map(|gateway| Rule {
+            is_ipv4: gateway.is_ipv4(),
+            chain: "FORWARD",
+            matches: format!("-m connlabel --label {}", frontends::LABEL),
+            target: "ACCEPT",
+        }));
+        self
+    }
+
     /// Applies the rules in `INPUT` to the `proxied` ports.
     #[must_use]
     pub fn protecting(self, proxied: Vec<ProxiedPort>) -> Self {
         Self { proxied, ..self }
-    }
-
-    fn forwarded_ports(&self, backend: Backend) -> Vec<RangeInclusive<u16>> {
-        let Some(interface) = &self.interface else { return Vec::new() };
-        port_rules::forwarded(&list_for_report(backend, "nat"), interface)
     }
 
     /// Makes the rules of all backends that are in use match. Returns whether any was repaired, and the
@@ -108,10 +116,10 @@ impl AcceptRules {
             }
         }
         for backend in backends(nft.as_deref_mut(), "nat")? {
-            user_rules.forwarded_ports.extend(self.forwarded_ports(backend));
-        }
-        for backend in backends(nft.as_deref_mut(), "raw")? {
-            user_rules.helped_ports.extend(port_rules::helped(&list_for_report(backend, "raw")));
+            let Some(interface) = &self.interface else { break };
+            let listing = list_for_report(backend);
+            user_rules.forwarded_ports.extend(port_rules::forwarded(&listing, interface));
+            user_rules.redirects.extend(port_rules::redirects(&listing));
         }
         for backend in backends(nft, "filter")? {
             for chain in ["FORWARD", "INPUT"] {
@@ -226,10 +234,10 @@ impl AcceptRules {
     }
 }
 
-/// Lists `PREROUTING`. That may fail, because iptables cannot list a table that `nft` has changed.
-fn list_for_report(backend: Backend, table: &str) -> String {
-    let listing = backend.run(&format!("-t {table} -S PREROUTING")).unwrap_or_else(|error| {
-        tracing::debug!("cannot list the host's rules in {table}: {error}");
+/// Lists `PREROUTING` in `nat`. That may fail, because iptables cannot list a table that `nft` has changed.
+fn list_for_report(backend: Backend) -> String {
+    let listing = backend.run("-t nat -S PREROUTING").unwrap_or_else(|error| {
+        tracing::debug!("cannot list the host's NAT rules: {error}");
         None
     });
     listing.unwrap_or_default()

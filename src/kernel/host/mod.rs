@@ -36,6 +36,7 @@ pub mod private_link;
 pub mod recent_count;
 pub mod reconciler;
 mod refused_clients;
+mod refused_connections;
 mod rewrites;
 mod rule_changes;
 pub mod site_ports;
@@ -52,8 +53,7 @@ use std::time::Instant;
 
 use cni::link::{self, HostInterface, LinkError};
 use conf::NodeConfig;
-use ipnetwork::IpNetwork;
-use plan::outputs::ruleset::steering;
+use plan::outputs::host::Interface;
 use vswitch::device::tap::{Tap, TapError};
 use vswitch::mac::Mac;
 use vswitch::offload::LongFrames;
@@ -136,39 +136,22 @@ impl Host {
 
     /// Sets the interface's addresses, MTU and routes. May be called again with new values.
     ///
-    /// The first address of each family is the node's source address. `has_steering` indicates that
-    /// the nftables table exists, which steers packets to the [`steering`] addresses and blocks
-    /// other traffic to them. Routes to single addresses are left unchanged.
+    /// The first address of each family is the node's source address. Routes to single addresses are
+    /// left unchanged.
     ///
     /// # Errors
     /// Fails if a netlink request fails or a foreign route to the cluster range exists.
-    pub fn configure(
-        &self,
-        addresses: &[IpAddr],
-        ranges: &[IpNetwork],
-        has_steering: bool,
-        mtu: u16,
-    ) -> Result<(), HostError> {
-        let wanted = Self::interface(addresses, ranges, has_steering, mtu);
-        Ok(link::configure_host(None, self.tap.name(), &wanted)?)
+    fn configure(&self, wanted: &HostInterface) -> Result<(), HostError> {
+        Ok(link::configure_host(None, self.tap.name(), wanted)?)
     }
 
-    fn interface(
-        addresses: &[IpAddr],
-        ranges: &[IpNetwork],
-        has_steering: bool,
-        mtu: u16,
-    ) -> HostInterface {
-        let has_family =
-            |range: &IpNetwork| addresses.iter().any(|own| own.is_ipv4() == range.is_ipv4());
-        let steered =
-            steering::ranges().into_iter().filter(|range| has_steering && has_family(range));
+    fn interface(addresses: &[IpAddr], planned: &Interface) -> HostInterface {
         HostInterface {
             mac: Mac::HOST.0,
-            mtu: u32::from(mtu),
+            mtu: u32::from(planned.mtu),
             addresses: addresses.to_vec(),
-            ranges: ranges.to_vec(),
-            ways: steered.collect(),
+            ranges: [&planned.ranges[..], &planned.container_subnets].concat(),
+            ways: planned.detours.clone(),
             routers: vec![ROUTER_V4.into(), ROUTER_V6.into()],
         }
     }

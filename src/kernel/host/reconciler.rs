@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use cni::link::{self, HostInterface, LinkError, Netlink, Pair};
 use ipnetwork::IpNetwork;
 use overlay::config::overlaps;
-use plan::compile::exposure::Exposed;
 use plan::outputs::host_guard::HostGuard;
-use plan::outputs::ruleset::steering::SteeringRules;
+use plan::outputs::ruleset::frontends::Frontends;
 use plan::outputs::ruleset::transit::Transit;
 use plan::outputs::ruleset::{Contents, Edit, input_gate};
 use plan::paths::egress::EgressRules;
+use vswitch::counters::Totals;
 use vswitch::mac::Mac;
 
 use super::conflicts::{Claim, Conflicts};
@@ -23,6 +23,7 @@ use super::iptables::{self, AcceptRules, UserRules};
 use super::netlink::{LinkChange, RouteMonitor};
 use super::new_bridges::{self, Bridges};
 use super::refused_clients::RefusedClients;
+use super::refused_connections::RefusedConnections;
 use super::table::TableState;
 use super::{Host, HostError, conntrack_usage, forwarding, nft, sysctl};
 
@@ -58,8 +59,8 @@ pub enum Part {
     Firewall,
     /// The drops of the guard for the new addresses of nodes.
     Neighbors,
-    /// The rules that show endpoints to the host's firewall.
-    EndpointView,
+    /// The rules that the kernel or `nft` does not accept.
+    Support,
     /// Clients that a setting keeps out. Reported, never changed.
     RefusedClients,
     /// The room in the conntrack table. Reported, never changed.
@@ -142,6 +143,7 @@ pub struct Reconciler {
     bridges: Bridges,
     firewall: FirewallDrops,
     refused_clients: RefusedClients,
+    refused_connections: RefusedConnections,
     /// The subnets in which other CNI plugins may have routes.
     shared_subnets: Vec<IpNetwork>,
 }
@@ -174,6 +176,7 @@ impl Reconciler {
             accept_pacing: Pacing::new(now),
             firewall: FirewallDrops::default(),
             refused_clients: RefusedClients::default(),
+            refused_connections: RefusedConnections::default(),
             shared_subnets: Vec::new(),
         }
     }
@@ -197,24 +200,24 @@ impl Reconciler {
         let mut outcome = Outcome::default();
         self.read_transit(desired);
 
-        // The table precedes the routes, because it drops foreign packets to the steering addresses.
+        // The table precedes the routes, because it checks the packets that they lead to the switch.
         self.sync_table(desired, &mut outcome);
         self.sync_links(desired, host, false, &mut outcome);
         self.sync_sysctls(desired, false, &mut outcome);
         outcome
     }
 
-    /// Applies a change of `desired.steering`: the `edits` of the table, and the LoadBalancer IPs
-    /// that were added and removed.
-    pub fn apply_steering(
+    /// Applies a change of `desired.frontends`, and of the LoadBalancer IPs that were added and removed.
+    pub fn apply_frontends(
         &mut self,
         desired: &DesiredHost,
         host: Option<&Host>,
-        edits: &[Edit],
+        before: &Frontends,
         [added, removed]: [&[IpAddr]; 2],
     ) -> Outcome {
         let mut outcome = Outcome::default();
-        self.table.update(edits);
+        self.read_transit(desired);
+        self.table.update_frontends(desired.table.as_ref(), before, &desired.frontends);
         self.sync_table(desired, &mut outcome);
         if let (Some(host), Some(interface)) = (host, &desired.interface)
             && !(added.is_empty() && removed.is_empty())
@@ -258,7 +261,6 @@ impl Reconciler {
         self.read_transit(desired);
 
         let changes = self.table.poll();
-        let had_table = self.table.existed();
         if let Some(table) = desired.table.as_ref().filter(|table| self.table.matches(table))
             && let Some(host) = table.host.as_ref().filter(|_| changes.foreign)
         {
@@ -277,10 +279,9 @@ impl Reconciler {
         }
         self.links.pending |= change != LinkChange::None || now >= self.next_resync;
 
-        let is_first_table = had_table != self.table.existed();
-        if self.links.is_due() || is_first_table {
+        if self.links.is_due() {
             self.next_resync = now + RESYNC;
-            self.sync_links(desired, host, !self.links.failed && !is_first_table, &mut outcome);
+            self.sync_links(desired, host, !self.links.failed, &mut outcome);
             outcome.links_checked = true;
         }
         self.sync_sysctls(desired, !self.sysctls_failed, &mut outcome);
@@ -310,11 +311,10 @@ impl Reconciler {
         let is_watched = |destination: IpNetwork| {
             let Some((_, interface)) = &self.configured else { return true };
             let mut claimed = interface.ranges.iter().chain(&interface.ways).chain(subnets);
-            let balancer = Exposed::Address(destination.ip());
 
             claimed.any(|range| overlaps(*range, destination))
                 || interface.routers.contains(&destination.ip())
-                || desired.steering.as_ref().is_some_and(|steering| steering.has(&balancer))
+                || desired.balancers.as_ref().is_some_and(|all| all.contains(&destination.ip()))
         };
 
         // A monitor that fails is treated like one that reports a change.
@@ -340,6 +340,11 @@ impl Reconciler {
     /// Whether the host keeps refusing pods at the public address of its site.
     pub fn refuses_at_site(&self) -> bool {
         self.refused_clients.at_site
+    }
+
+    /// Adds the packets that the table has refused for a frontend to `totals`.
+    pub fn add_refusals(&self, totals: &mut Totals) {
+        self.refused_connections.add_to(totals);
     }
 
     /// Returns whether the host drops spoofed cluster addresses, as far as is known.
@@ -392,12 +397,11 @@ impl Reconciler {
         if self.table_pacing.failed && !self.table_pacing.is_due() {
             return;
         }
-        let (started, empty) = (Instant::now(), SteeringRules::default());
-        let steering = desired.steering.as_ref().unwrap_or(&empty);
+        let started = Instant::now();
         let contents = Contents {
-            steering,
+            frontends: &desired.frontends,
+            inherits_endpoints: self.table.inherits_endpoints(),
             egress: &desired.egress,
-            endpoints: &desired.endpoints,
             transit: &self.transit,
             veth_prefix: Pair::VETH_PREFIX,
         };
@@ -413,12 +417,15 @@ impl Reconciler {
         let backs_off = !matches!(result, Ok(()) | Err(nft::Error::Missing));
         self.table_pacing.finish(started, RETRY, backs_off);
         self.firewall.reset_counters();
+        if result.is_ok() {
+            self.refused_connections.reset_counters();
+        }
         let problem = match result {
-            Err(nft::Error::Missing) if !is_needed(table, steering) => None,
+            Err(nft::Error::Missing) if !is_needed(table, &desired.frontends) => None,
             result => result.err().map(|error| error.to_string()),
         };
         outcome.record(Part::Table, problem, None);
-        outcome.record(Part::EndpointView, self.table.view_problem(), None);
+        outcome.record(Part::Support, self.table.support_problem(), None);
     }
 
     fn sync_links(
@@ -461,14 +468,13 @@ impl Reconciler {
             addresses.extend(&interface.dns);
         }
 
-        let ranges = [&interface.ranges[..], &interface.container_subnets].concat();
-        let wanted = Host::interface(&addresses, &ranges, self.table.existed(), interface.mtu);
+        let wanted = Host::interface(&addresses, interface);
         let index = netlink.link(name)?.index;
         let mut routes = netlink.routes_on(index)?;
         let differences = link::check_host(&mut netlink, name, &wanted, &routes)?;
         if self.configured.as_ref() != Some(&(index, wanted.clone())) || !differences.is_empty() {
             self.configured = None;
-            host.configure(&addresses, &ranges, self.table.existed(), interface.mtu)?;
+            host.configure(&wanted)?;
             self.configured = Some((index, wanted.clone()));
             routes = netlink.routes_on(index)?;
         }
@@ -495,8 +501,8 @@ impl Reconciler {
         let drift = drift.or_else(|| Some(format!("{} {}", dns_device::NAME, dns_difference?)));
         outcome.record(Part::Interface, None, drift.filter(|_| is_drift));
 
-        if let Some(steering) = &desired.steering {
-            let balancers = steering.routed_addresses();
+        if let Some(balancers) = &desired.balancers {
+            let balancers = Vec::from_iter(balancers.union(&interface.guest_endpoints).copied());
             let installed = Host::single_routes(&interface.gateways).are_installed_as(
                 host.precedence,
                 &balancers,
@@ -591,6 +597,7 @@ impl Reconciler {
         };
         let now = Instant::now();
 
+        self.refused_connections.update(&counters);
         outcome.record(Part::RefusedClients, self.refused_clients.update(&counters, now), None);
 
         let has_other_drops = self.firewall.update(&counters, ruleset_changed, now);

@@ -8,11 +8,10 @@ use super::nft;
 const TABLE: &str = "weft-probe";
 
 /// The optional parts, from the most to the least desirable.
-const PARTS: [fn(Support) -> Support; 5] = [
+const PARTS: [fn(Support) -> Support; 4] = [
     |others| Support { source_validation: true, ..others },
     |others| Support { udp_replies: true, ..others },
     |others| Support { conntrack_labels: true, ..others },
-    |others| Support { endpoint_view: true, ..others },
     |others| Support { socket_lookups: true, ..others },
 ];
 
@@ -33,7 +32,6 @@ pub(super) fn probe(
         source_validation: false,
         udp_replies: false,
         conntrack_labels: false,
-        endpoint_view: false,
         socket_lookups: false,
     };
     if !is_accepted(support)? {

@@ -10,6 +10,7 @@ use std::time::Instant;
 use plan::outputs::host::Table;
 use plan::outputs::host_guard::HostGuard;
 use plan::outputs::neighbor_guard::NeighborGuard;
+use plan::outputs::ruleset::frontends::Frontends;
 use plan::outputs::ruleset::neighbor_guard::COUNTER;
 use plan::outputs::ruleset::{Contents, Edit, Ruleset, Support, egress};
 use plan::paths::egress::EgressRules;
@@ -47,8 +48,10 @@ pub(super) struct TableState {
     lacks_source_validation: bool,
     /// What the kernel and `nft` accept. It is tested when they refuse a table.
     support: Support,
-    /// That refusal.
-    refusal: Option<String>,
+    /// Whether it has the endpoints of the previous run, which stay until this one knows them all.
+    inherits_endpoints: bool,
+    /// Whether this run has had frontends.
+    has_frontends: bool,
     /// The version of an old `nft` that has refused the table.
     old_nft: Option<String>,
 }
@@ -68,7 +71,8 @@ impl TableState {
             pending: NftChanges::default(),
             lacks_source_validation: false,
             support: Support::ALL,
-            refusal: None,
+            inherits_endpoints: false,
+            has_frontends: false,
             old_nft: None,
         };
         state.open_monitor();
@@ -78,6 +82,8 @@ impl TableState {
     fn open_monitor(&mut self) {
         let opened = NftMonitor::open().and_then(|mut monitor| {
             self.existed |= monitor.has_table(Family::Inet, &self.name)?;
+            self.inherits_endpoints =
+                !self.has_frontends && Inventory::read(&mut monitor, &self.name)?.has_endpoints();
             Ok(monitor)
         });
         self.monitor =
@@ -101,6 +107,7 @@ impl TableState {
         self.pending.own |= self.applied.is_some() && (changes.own || deleted);
         self.pending.foreign |= changes.foreign || changes.overflow;
         if changes.own || changes.overflow {
+            self.inherits_endpoints = false;
             self.applied = None;
             self.guard = None;
         }
@@ -141,7 +148,6 @@ impl TableState {
                     "loading the parts of the nftables table that are accepted: {error}"
                 );
                 self.support = support;
-                self.refusal = Some(error.to_string());
                 result = self.load(&ruleset(support));
             }
         }
@@ -261,7 +267,7 @@ impl TableState {
     }
 
     /// Describes what a reduced table lacks.
-    pub(super) fn view_problem(&self) -> Option<String> {
+    pub(super) fn support_problem(&self) -> Option<String> {
         if let Some(version) = &self.old_nft {
             return Some(format!(
                 "nft {version} is too old for some of Weft's rules, so connections between pods, nodes \
@@ -270,18 +276,16 @@ impl TableState {
             ));
         }
 
-        if self.lacks_rewrites() {
-            return Some(format!(
-                "{NO_REWRITES}, so node ports, host ports and external IPs are reachable only from \
-                 pods. Run weftd, or the lab, as root"
-            ));
-        }
+        self.lacks_rewrites().then(|| {
+            format!(
+                "{NO_REWRITES}, so node ports and host ports are not served at loopback addresses. \
+                 Run weftd, or the lab, as root"
+            )
+        })
+    }
 
-        let error = self.refusal.as_ref().filter(|_| !self.support.endpoint_view)?;
-        Some(format!(
-            "the host's firewall rules for pod addresses do not apply to Services and host ports: {error}. \
-             Upgrade nft and the kernel and restart weftd, or accept this with `show_endpoints = false` under [firewall]"
-        ))
+    pub(super) fn inherits_endpoints(&self) -> bool {
+        self.inherits_endpoints
     }
 
     pub(super) fn lacks_rewrites(&self) -> bool {
@@ -311,6 +315,31 @@ impl TableState {
         if !matches!(committed, Ok(true)) {
             self.applied = None;
             self.guard = None;
+        }
+    }
+
+    /// Applies a change of the frontends. If it cannot, the table becomes stale.
+    pub(super) fn update_frontends(
+        &mut self,
+        table: Option<&Table>,
+        before: &Frontends,
+        after: &Frontends,
+    ) {
+        let is_first = !std::mem::replace(&mut self.has_frontends, true);
+        let edits = if self.inherits_endpoints {
+            // A new pod must not wait for its ports.
+            self.inherits_endpoints =
+                after.is_incomplete && (is_first || !after.changes_host_ports(before));
+            self.inherits_endpoints.then(Vec::new)
+        } else {
+            // A new endpoint may need the new table's rules from its first packet.
+            let current = table.filter(|table| self.matches(table));
+            current.and_then(|table| after.update(before, table, self.support))
+        };
+
+        match edits {
+            Some(edits) => self.update(&edits),
+            None => self.applied = None,
         }
     }
 

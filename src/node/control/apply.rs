@@ -28,7 +28,6 @@ impl Control {
         self.host.tighten_guard(&plan.host);
         self.host.guard_released(&mut self.cx);
         self.host.set_egress(&mut self.cx, &plan.egress.routes.rules, &self.node.leases());
-        self.host.show_endpoints(&mut self.cx, &mut self.cluster);
         self.publish();
         self.attach_host();
 

@@ -47,7 +47,7 @@ impl Control {
             has_lost_underlay: self.cx.diagnostics.is_open(Subject::Node(ProblemTopic::Underlay)),
             tunnel_device: self.node.tunnel_device().map(str::to_owned),
             has_fast_path: self.cx.fast_path.is_some(),
-            ..self.host.observed(&self.cx)
+            ..self.host.observed()
         }
     }
 

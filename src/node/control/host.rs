@@ -22,10 +22,13 @@ use plan::compile::exposure::Exposed;
 use plan::inputs::host::{Firewall, Host as Observed, Subnet, Subnets};
 use plan::outputs::host::{Floating, HostState};
 use plan::outputs::host_guard::HostGuard;
+use plan::outputs::ruleset::frontends::{self, Frontends};
+use plan::outputs::stale_flows::Change;
 use plan::paths::egress::EgressRules;
 use tokio::sync::watch;
+use vswitch::counters::Totals;
 use vswitch::runtime::engine::Port;
-use vswitch::service::{Family, Protocol, ServiceTable};
+use vswitch::service::{Protocol, ServiceTable};
 use vswitch::tables::{LinkLocal, PortKind};
 
 use super::cluster::ClusterView;
@@ -45,14 +48,14 @@ pub(super) struct HostNetwork {
     needs_port: bool,
     /// The last planned state, unless `device` has changed since.
     planned: Option<HostState>,
-    /// The Service table whose ports are steered.
-    steered: Option<Arc<ServiceTable>>,
     desired: DesiredHost,
     reconciler: Reconciler,
     guard: Keeper,
     conntrack: Cleaner,
     /// The egress rules that this daemon has last brought conntrack in line with.
     cleaned_egress: Option<Arc<EgressRules>>,
+    /// Likewise for the frontends.
+    cleaned_services: Option<Arc<ServiceTable>>,
     /// Likewise for the sockets of gossip and the tunnel.
     cleaned_floating: Option<Floating>,
     /// Whether the DNS server has to listen on port 53, because nftables does not redirect it.
@@ -88,13 +91,13 @@ impl HostNetwork {
             device: None,
             needs_port: false,
             planned: None,
-            steered: None,
             desired: DesiredHost::default(),
             validates_sources: reconciler.has_table(),
             reconciler,
             guard,
             conntrack: Cleaner::default(),
             cleaned_egress: None,
+            cleaned_services: None,
             cleaned_floating: None,
             dns_on_port_53: watch::Sender::new(false),
             link_local: LinkLocal::None,
@@ -143,7 +146,7 @@ impl HostNetwork {
         }
     }
 
-    pub(super) fn observed(&self, cx: &Context) -> Observed {
+    pub(super) fn observed(&self) -> Observed {
         Observed {
             has_interface: self.device.is_some(),
             addresses: self.addresses.clone(),
@@ -152,15 +155,14 @@ impl HostNetwork {
             has_table: self.reconciler.has_table(),
             has_rules: self.has_rules(),
             validates_sources: self.validates_sources,
-            firewall: self.firewall(cx),
+            firewall: self.firewall(),
             ..Observed::default()
         }
     }
 
-    fn firewall(&self, cx: &Context) -> Firewall {
+    fn firewall(&self) -> Firewall {
         Firewall {
             covered_bridges: self.reconciler.covered_bridges().clone(),
-            named_ports: self.reconciler.user_rules.ports_of(&cx.config.host.interface),
             forwarded_ports: self.reconciler.user_rules.forwarded_ports.clone(),
             restrictions: self.reconciler.user_rules.restrictions.clone(),
             has_kube_proxy: self.reconciler.user_rules.has_kube_proxy,
@@ -175,41 +177,48 @@ impl HostNetwork {
         let planned = &cx.plan.host;
         let is_new = self.planned.as_ref() != Some(planned);
         let Some(interface) = planned.interface.as_ref().filter(|_| is_new) else { return false };
-        let before = self.firewall(cx);
+        let before = self.firewall();
 
         let name = &cx.config.host.interface;
+        let to_machines = if planned.has_foreign_endpoints { &interface.gateways[..] } else { &[] };
         self.desired.accept_rules = planned.has_accept_rules.map(|has_any| match has_any {
             true => AcceptRules::new(name, &interface.gateways, &interface.dns)
+                .with_foreign_endpoints(to_machines)
                 .protecting(planned.proxied.clone()),
             false => AcceptRules::default(),
         });
 
         let outcome = self.reconciler.apply_accept_rules(&self.desired);
         self.report(cx, &outcome);
-        self.firewall(cx) != before
+        self.firewall() != before
     }
 
     /// Applies what has changed in the plan and in the Services' ports. Returns whether the plan has.
     pub(super) fn apply(&mut self, cx: &mut Context, cluster: &mut ClusterView) -> bool {
         let is_new = self.planned.as_ref() != Some(&cx.plan.host);
 
-        let services = &cluster.compiled().services;
-        let is_steered = self.steered.as_ref().is_some_and(|table| Arc::ptr_eq(table, services));
-        let steers = !is_steered && cluster.is_synced() && !cx.config.secondary;
-        if steers {
-            self.steered = Some(Arc::clone(services));
-            self.update_steering(cx, cluster, !is_new);
-        }
-
+        let subnets_before = self.container_subnets();
         if is_new {
-            let subnets_before = self.container_subnets();
             self.update_desired(cx);
             if let Some(sysctls) = &self.desired.sysctls
                 && let Err(error) = forwarding::take_over(&cx.config.paths.run, sysctls)
             {
                 tracing::warn!("cannot take over the forwarding of release 0.1.3: {error}");
             }
+        }
 
+        let frontends = Frontends {
+            services: Arc::clone(&cluster.compiled().services),
+            is_incomplete: cx.plan.tables().is_incomplete(),
+        };
+        let is_current = Arc::ptr_eq(&frontends.services, &self.desired.frontends.services)
+            && frontends.is_incomplete == self.desired.frontends.is_incomplete;
+        let has_new_frontends = !is_current && cluster.is_synced() && !cx.config.secondary;
+        if has_new_frontends {
+            self.update_frontends(cx, cluster, frontends, !is_new);
+        }
+
+        if is_new {
             let outcome = self.reconciler.apply(&self.desired, self.device.as_ref());
             self.report(cx, &outcome);
             self.forget_former_underlay();
@@ -218,10 +227,11 @@ impl HostNetwork {
             self.conntrack.remove(Stale { subnets, ..Stale::default() });
         }
 
-        let table = self.desired.table.as_ref().filter(|_| is_new || steers);
+        self.forget_former_endpoints();
+
+        let table = self.desired.table.as_ref().filter(|_| is_new || has_new_frontends);
         if let Some(host) = table.and_then(|table| table.host.as_ref()) {
-            let exposed = self.desired.steering.iter().flat_map(|steering| steering.items());
-            self.guard.set(HostGuard::of(host, exposed), &mut self.reconciler);
+            self.guard.set(HostGuard::of(host, cluster.exposure().iter()), &mut self.reconciler);
         }
         is_new
     }
@@ -248,6 +258,12 @@ impl HostNetwork {
         let outcome =
             self.reconciler.check(&self.desired, self.device.as_ref(), shared_subnets, watched);
         self.report(cx, &outcome);
+
+        // Flows may have begun without the table.
+        if outcome.repairs.iter().any(|(part, _)| *part == Part::Table) {
+            self.cleaned_services = None;
+        }
+        self.forget_former_endpoints();
 
         let problem = self.guard.complete(&mut self.reconciler).err();
         cx.diagnostics.set_problem(Subject::HostGuard, problem.map(|error| format!("{error:#}")));
@@ -347,48 +363,61 @@ impl HostNetwork {
         &self.reconciler.user_rules
     }
 
-    /// Updates the steering rules. `routes` is false if all routes are compared next anyway, as at
-    /// startup, when adding each one would find it present.
-    fn update_steering(&mut self, cx: &mut Context, cluster: &mut ClusterView, routes: bool) {
-        let steering = self.desired.steering.get_or_insert_default();
-        let mut edits = steering.set_nodes(cluster.service_tables().node_addresses());
+    /// `routes` is false if all routes are compared next anyway, as at startup, when adding each one would
+    /// find it present.
+    fn update_frontends(
+        &mut self,
+        cx: &mut Context,
+        cluster: &mut ClusterView,
+        frontends: Frontends,
+        routes: bool,
+    ) {
         let exposure = cluster.exposure();
-        edits.extend(self.desired.endpoints.finish());
-        let changed = exposure.take_changed();
-        let changed: Vec<_> =
-            changed.into_iter().map(|item| (item, exposure.holds(item))).collect();
-        let (mut added, mut removed) = (Vec::new(), Vec::new());
-        for (item, is_exposed) in &changed {
-            if let (Exposed::Address(address), true) = (item, routes) {
-                if *is_exposed { &mut added } else { &mut removed }.push(*address);
+        let balancers = self.desired.balancers.get_or_insert_default();
+        let mut added = Vec::new();
+        let mut removed = Vec::new();
+
+        for item in exposure.take_changed() {
+            let Exposed::Address(address) = item else { continue };
+            if exposure.holds(item) {
+                balancers.insert(address);
+                added.push(address);
+            } else {
+                balancers.remove(&address);
+                removed.push(address);
             }
         }
-        let nodes = cluster.service_tables().node_addresses();
-        let udp_ports =
-            changed.iter().filter(|(item, is_exposed)| *is_exposed && !steering.has(item));
-        let udp_ports = udp_ports.flat_map(|(item, _)| udp_ports_of(*item, nodes)).collect();
-        edits.extend(steering.update(changed));
-        let outcome = self.reconciler.apply_steering(
-            &self.desired,
-            self.device.as_ref(),
-            &edits,
-            [&added, &removed],
-        );
+
+        let before = mem::replace(&mut self.desired.frontends, frontends);
+        let host = self.device.as_ref().filter(|_| routes);
+        let outcome =
+            self.reconciler.apply_frontends(&self.desired, host, &before, [&added, &removed]);
         self.report(cx, &outcome);
-        // Peers of a program that used such a port would otherwise keep sending it replies.
-        self.conntrack.remove(Stale { udp_ports, ..Stale::default() });
     }
 
-    /// Lets the host's firewall see the pods that the switch is about to forward to.
-    pub(super) fn show_endpoints(&mut self, cx: &mut Context, cluster: &mut ClusterView) {
-        let changes = cluster.exposure().destinations.take_changes();
-        let edits = self.desired.endpoints.begin(changes, &cx.config.lease.ranges);
-        if edits.is_empty() || cx.config.secondary {
+    /// Brings conntrack in line with the frontends, once the table has them all.
+    fn forget_former_endpoints(&mut self) {
+        let Frontends { services, is_incomplete } = &self.desired.frontends;
+        if *is_incomplete || self.has_rules() != Some(true) {
             return;
         }
 
-        let outcome = self.reconciler.apply_steering(&self.desired, None, &edits, [&[], &[]]);
-        self.report(cx, &outcome);
+        let before = self.cleaned_services.replace(Arc::clone(services));
+        let before = before.unwrap_or_else(|| Arc::new(ServiceTable::empty()));
+        if Arc::ptr_eq(&before, services) {
+            return;
+        }
+
+        let change = Change { before, after: Arc::clone(services) };
+        if [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().any(|it| change.concerns(it))
+        {
+            self.conntrack.remove(Stale { frontends: vec![change], ..Stale::default() });
+        }
+    }
+
+    /// Adds the packets that the host has refused for a frontend to `totals`.
+    pub(super) fn add_refusals(&self, totals: &mut Totals) {
+        self.reconciler.add_refusals(totals);
     }
 
     /// Guards the addresses that the switch is about to take for external ones. Those that it learns stay
@@ -501,7 +530,7 @@ impl HostNetwork {
                     | Part::AcceptRules
                     | Part::Firewall
                     | Part::Neighbors
-                    | Part::EndpointView
+                    | Part::Support
                     | Part::RefusedClients
                     | Part::Conntrack,
                     _,
@@ -558,27 +587,15 @@ impl HostNetwork {
         attachment: &Attachment,
     ) -> Option<String> {
         let exposed = cluster.service_tables().exposed_host_ports(&attachment.to_string());
-        let query = self.desired.steering.as_ref()?.query(&exposed);
+        let query = frontends::query(&exposed);
         // A table that cannot be loaded is a problem of the node, not of the pod.
-        if query.is_empty() || self.device.is_none() || self.reconciler.table_failed() {
+        if query.is_empty() || self.device.is_none() || self.has_rules() != Some(true) {
             return None;
         }
         self.reconciler
             .look(&query)
             .err()
             .map(|error| format!("host ports: missing from the nftables table: {error}"))
-    }
-}
-
-/// Returns the UDP destinations of a frontend. `nodes` are the addresses that serve NodePorts.
-fn udp_ports_of(item: Exposed, nodes: &[IpAddr]) -> Vec<(IpAddr, u16)> {
-    match item {
-        Exposed::Port(address, Protocol::Udp, port) => vec![(address, port)],
-        Exposed::NodePort(family, Protocol::Udp, port) => {
-            let nodes = nodes.iter().filter(|node| Family::of(**node) == family);
-            nodes.map(|node| (*node, port)).collect()
-        }
-        Exposed::Port(..) | Exposed::NodePort(..) | Exposed::Address(_) => Vec::new(),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use conf::NodeConfig;
@@ -10,7 +10,7 @@ use conf::cluster::names::reachable_address;
 use conf::cluster::{ClusterState, Delta, ObjectName};
 use overlay::subnet::SubnetMap;
 use vswitch::policy::{Enforcement, PolicyTable, PolicyTableBuilder};
-use vswitch::service::{LOOPBACKS, ServiceTable};
+use vswitch::service::ServiceTable;
 
 use super::balancer::Balancer;
 use super::endpoints::NodeContext;
@@ -158,7 +158,8 @@ impl Compiler {
         };
         let selected = target.addresses.iter().copied().filter(is_selected).take(SELECTED_MAX);
 
-        let all = primary.chain(LOOPBACKS.map(|loopback| loopback.address)).chain(selected);
+        let loopbacks = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        let all = primary.chain(loopbacks).chain(selected);
         let mut seen = BTreeSet::new();
         all.filter(|address| seen.insert(*address)).collect()
     }

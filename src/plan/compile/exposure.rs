@@ -1,13 +1,11 @@
-//! The Service frontends that the host must route to the switch. No I/O.
+//! The Service frontends that the host serves. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use vswitch::service::{Family, Frontend, Protocol, ServicePort};
 
-use super::destinations::Destinations;
-
-/// A frontend that the host routes to the switch. Cluster IPs are routed as a whole range instead.
+/// A frontend that the host serves. Cluster IPs are routed to the switch instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exposed {
     /// A port on every local address that serves node ports.
@@ -28,16 +26,12 @@ pub struct Exposure {
     entries: BTreeMap<(String, Family), Vec<Exposed>>,
     /// Frontends that may have changed since the last [`Exposure::take_changed`].
     changed: BTreeSet<Exposed>,
-    /// The destinations of the exposed frontends.
-    pub destinations: Destinations,
 }
 
 impl Exposure {
     /// Records that a Service port was added to the table. `is_dedicated` is whether a LoadBalancer
     /// IP has no other use.
     pub(super) fn add(&mut self, port: &ServicePort, is_dedicated: impl Fn(IpAddr) -> bool) {
-        self.destinations.add(port);
-
         let items: Vec<Exposed> = exposed_by(port, is_dedicated).collect();
         for item in &items {
             *self.counts.entry(*item).or_default() += 1;
@@ -55,8 +49,6 @@ impl Exposure {
 
     /// Records that an entry was removed from the table.
     pub(super) fn remove(&mut self, entry: &(String, Family)) {
-        self.destinations.remove(entry);
-
         for item in self.entries.remove(entry).unwrap_or_default() {
             self.changed.insert(item);
             if let Some(count) = self.counts.get_mut(&item) {

@@ -4,7 +4,6 @@ pub mod arrivals;
 pub(crate) mod balancer;
 mod compiler;
 pub mod container_view;
-pub mod destinations;
 pub mod egress;
 pub mod endpoints;
 pub mod exposure;

@@ -170,7 +170,7 @@ impl ServiceTables {
         self.finish(builder)
     }
 
-    /// Returns the frontends that the host must route to the switch, with pending changes.
+    /// Returns the frontends that the host serves, with pending changes.
     pub fn exposure(&mut self) -> &mut Exposure {
         &mut self.exposure
     }

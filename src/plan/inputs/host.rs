@@ -43,8 +43,6 @@ pub struct Host {
 pub struct Firewall {
     /// The bridges of Docker that Weft's iptables rules take care of.
     pub covered_bridges: BTreeSet<String>,
-    /// The ports that the operator's rules in `DOCKER-USER` name for `weft0`, in nft syntax.
-    pub named_ports: Vec<String>,
     /// The ports that the operator's DNAT rules forward only for another interface.
     pub forwarded_ports: Vec<RangeInclusive<u16>>,
     /// The operator's rules that stop the forwarding from certain addresses to any interface.

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use ipnetwork::IpNetwork;
 use overlay::config::overlaps;
 
 use crate::compile::container_view::HostView;
@@ -41,12 +40,4 @@ pub(super) fn plan(draft: &Draft<'_>) -> Vec<HostView> {
     };
 
     all.iter().filter(is_unambiguous).cloned().collect()
-}
-
-/// Returns the sources of the host's routing rules that concern such a subnet.
-pub(super) fn with_routing_rules(draft: &Draft<'_>) -> Vec<IpNetwork> {
-    let has_members = |source: &&IpNetwork| {
-        draft.ports.subnets.iter().any(|view| overlaps(view.subnet, **source))
-    };
-    draft.host.firewall.rule_sources.iter().filter(has_members).copied().collect()
 }

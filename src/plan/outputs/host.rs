@@ -11,8 +11,10 @@ use vswitch::tables::Awaited;
 
 use super::closed_ranges::{self, ClosedRanges};
 use super::neighbor_guard::NeighborGuard;
+use super::other_endpoints::OtherEndpoints;
+use super::ruleset::detour;
 use super::unpublished::Unpublished;
-use super::{container_subnets, kube_proxy, missed_rule};
+use super::{container_subnets, kube_proxy, missed_rule, routed_sources};
 use crate::addresses::{Addresses, Nat};
 use crate::compile::container_view::HostView;
 use crate::compile::ranges;
@@ -39,6 +41,8 @@ pub struct HostState {
     pub neighbor_guard: Option<NeighborGuard>,
     /// Whether iptables chains with the policy DROP get rules that accept the interface's traffic.
     pub has_accept_rules: Option<bool>,
+    /// Whether they also accept the connections to frontends whose endpoints are on machines outside the cluster.
+    pub has_foreign_endpoints: bool,
     /// The published ports that are open only if the rules in `INPUT` admit them.
     pub proxied: Vec<ProxiedPort>,
 }
@@ -58,6 +62,10 @@ pub struct Interface {
     pub ranges: Vec<IpNetwork>,
     /// The subnets of container networks that the host reaches.
     pub container_subnets: Vec<IpNetwork>,
+    /// The endpoints of frontends that are in the prefixes of guests. The host has no other route to those.
+    pub guest_endpoints: BTreeSet<IpAddr>,
+    /// The prefixes by which the [`Detour`] leads to the switch.
+    pub detours: Vec<IpNetwork>,
 }
 
 /// The sysctls that the node needs.
@@ -134,10 +142,6 @@ pub struct TableHost {
     pub gateways: Vec<IpAddr>,
     /// Whether link-local traffic of pods may leave the node.
     pub forwards_link_local: bool,
-    /// Whether the host's filter rules see the endpoints of Services.
-    pub shows_endpoints: bool,
-    /// The frontends' ports that those rules keep seeing instead, in nft syntax.
-    pub kept_ports: Vec<String>,
     /// The ports whose forwarding misses the pods of other nodes.
     pub forwarded_ports: Vec<RangeInclusive<u16>>,
     /// What closes Docker's new bridges until the accept rules cover them.
@@ -165,6 +169,8 @@ pub struct TableHost {
     pub nat: Option<Nat>,
     /// That address, if it may also be a router's that forwards ports to other machines.
     pub assumed_address: Option<IpAddr>,
+    /// Whether the peers may not know the host's addresses.
+    pub is_behind_nat: bool,
     /// Whether the node has an alias. Other sites then know its host only by the `gateways`.
     pub has_alias: bool,
     /// Where nodes that join at another address of the host arrive.
@@ -175,9 +181,9 @@ pub struct TableHost {
     pub confined: Vec<IpAddr>,
     /// The members of the [`Interface::container_subnets`].
     pub container_subnets: Vec<HostView>,
-    /// The parts of those subnets that the host's routing rules name.
-    pub routed_members: Vec<IpNetwork>,
-    /// Whether the host's own DNAT precedes the host ports.
+    /// The source addresses by which the host's routing rules may select a link.
+    pub routed_sources: Vec<IpNetwork>,
+    /// Whether the host's own DNAT precedes that of the frontends.
     pub yields_to_dnat: bool,
     /// The published ports whose clients have to pass the host's nftables input chains.
     pub gated_ports: Vec<ProxiedPort>,
@@ -201,9 +207,11 @@ pub struct BridgeGuard {
     pub covered: BTreeSet<String>,
 }
 
-/// What the host would route to another node unencrypted.
+/// What the host would route to another node beside the tunnel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Detour {
+    /// The addresses of other nodes that are endpoints of frontends. `None` if no endpoint is on another machine.
+    pub endpoints: Option<BTreeSet<IpAddr>>,
     /// What pods must reach only through the tunnel, besides the cluster's ranges.
     pub tunnelled: Vec<IpNetwork>,
     /// What lately was among those. Only new connections may reach it in plaintext.
@@ -241,7 +249,11 @@ impl HostState {
             return state;
         }
 
-        let Some(interface) = Interface::plan(draft, paths) else { return state };
+        let endpoints = OtherEndpoints::plan(draft, paths);
+        let Some(interface) = Interface::plan(draft, paths, &endpoints) else {
+            return state;
+        };
+        state.has_foreign_endpoints = endpoints.has_foreign;
 
         // The programs' route lookups fail without forwarding.
         let looks_up_routes = host.has_fast_path && (guard.is_some() || config.routing.direct);
@@ -269,7 +281,10 @@ impl HostState {
                 (!draft.requires_encryption()).then_some(config.overlay.vxlan_port),
             ),
             guard,
-            host: Some(TableHost::of(draft, addresses, paths, &interface, neighbors, announced)),
+            host: Some(TableHost {
+                detour: Detour::of(draft, addresses, paths, endpoints),
+                ..TableHost::of(draft, addresses, paths, &interface, neighbors, announced)
+            }),
         });
         state.has_accept_rules = is_synced.then_some(config.firewall.accept_rules);
         state.proxied.clone_from(&draft.ports.proxied);
@@ -283,7 +298,7 @@ impl HostState {
 
 impl Interface {
     /// Returns `None` until the node has a subnet.
-    fn plan(draft: &mut Draft<'_>, paths: &Paths) -> Option<Self> {
+    fn plan(draft: &mut Draft<'_>, paths: &Paths, endpoints: &OtherEndpoints) -> Option<Self> {
         let underlay = draft.host.underlay.as_ref();
         let services = &draft.compiled.service_tables;
         let overlap =
@@ -320,12 +335,17 @@ impl Interface {
         // A successor already receives the queries, and may be a release without the device.
         let has_successor = draft.run.handover == Some(Handover::Giving);
 
+        let has_detour = draft.requires_encryption() || endpoints.has_other_machine();
+        let detours = detour::substitutes().into_iter().filter(|_| has_detour);
+
         Some(Self {
             mtu: mtu::of_pods(underlay, draft.encrypts()),
             has_dns_device: has_stand_in && !has_successor && !dns.is_empty(),
             dns,
             ranges: of_pods.chain(others).collect(),
             container_subnets: of_containers.filter(has_family).collect(),
+            guest_endpoints: endpoints.of_guests.clone(),
+            detours: detours.filter(has_family).collect(),
             gateways,
         })
     }
@@ -408,8 +428,6 @@ impl TableHost {
             dns: interface.dns.clone(),
             gateways: interface.gateways.clone(),
             forwards_link_local: config.link_local.forward,
-            shows_endpoints: config.firewall.show_endpoints,
-            kept_ports: firewall.named_ports.clone(),
             forwarded_ports: firewall.forwarded_ports.clone(),
             bridge_guard,
             beside_tunnel: beside_tunnel.collect(),
@@ -417,7 +435,7 @@ impl TableHost {
             closed_ranges: ClosedRanges::plan(draft, addresses),
             routed_pools: closed_ranges::routed_pools(draft),
             has_fast_path: draft.host.has_fast_path,
-            detour: Detour::of(draft, addresses, paths),
+            detour: Detour::default(),
             own_addresses: own_addresses.filter(|own| draft.host.addresses.contains(own)).collect(),
             announced,
             neighbors,
@@ -426,6 +444,7 @@ impl TableHost {
                 .translated
                 .map(|nat| nat.public)
                 .filter(|ip| draft.own.site == Some(*ip)),
+            is_behind_nat: paths.is_behind_nat,
             has_alias: draft.has_alias(),
             floating: Floating::of(draft),
             unpublished: Unpublished::plan(draft),
@@ -433,7 +452,7 @@ impl TableHost {
             container_subnets: container_subnets::plan(draft),
             yields_to_dnat: config.objects.source == ObjectSource::Manifests,
             gated_ports: gated_ports(draft),
-            routed_members: container_subnets::with_routing_rules(draft),
+            routed_sources: routed_sources::plan(draft),
             subnets,
         }
     }
@@ -449,7 +468,12 @@ fn networks_in(draft: &Draft<'_>, ranges: &[IpNetwork]) -> Vec<IpNetwork> {
 }
 
 impl Detour {
-    fn of(draft: &Draft<'_>, addresses: &Addresses, paths: &Paths) -> Self {
+    fn of(
+        draft: &Draft<'_>,
+        addresses: &Addresses,
+        paths: &Paths,
+        endpoints: OtherEndpoints,
+    ) -> Self {
         let withheld = addresses.withheld.iter().copied();
         let tunnelled = Vec::from_iter(withheld.filter(|prefix| prefix.prefix() > 0));
 
@@ -466,6 +490,7 @@ impl Detour {
         let with_ports = BTreeSet::from_iter(addresses.host_ports.iter().map(|range| range.0));
 
         Self {
+            endpoints: endpoints.has_other_machine().then_some(endpoints.of_nodes),
             tunnelled,
             vpn_servers: with_ports
                 .into_iter()

@@ -39,7 +39,7 @@ pub struct NodePort {
 }
 
 impl HostGuard {
-    /// Returns the guard that matches the main table, which steers the `exposed` frontends.
+    /// Returns the guard that matches the main table, which serves the `exposed` frontends.
     pub fn of(host: &TableHost, exposed: impl Iterator<Item = Exposed>) -> Self {
         let Some(own) = &host.encrypted_beyond else { return Self::default() };
 

@@ -120,7 +120,7 @@ impl Paths {
                 &tunnels.peers,
                 &tunnelled,
             ),
-            new_frontends: news.frontends(draft),
+            new_endpoints: news.endpoints(draft),
             sites: addresses.withheld_sites.clone(),
             plaintext_hosts: precautions::plaintext_hosts(draft, addresses),
             stricter: precautions::stricter_nodes(draft),

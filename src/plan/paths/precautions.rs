@@ -1,15 +1,15 @@
 //! The traffic that is held back because the nodes' views may differ.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
 use overlay::gossip::replicates_entries;
 use overlay::path::probe::PathState;
 use vswitch::mac::Mac;
-use vswitch::service::{Protocol, ServiceTable};
-use vswitch::tables::{NewFrontends, Peer, PortRange};
+use vswitch::service::{Frontend, Protocol, Service, ServicePort, ServiceTable};
+use vswitch::tables::{Peer, PortRange};
 
 use crate::addresses::{Addresses, NEWS_TIME, is_external};
 use crate::compile::exposure::Exposed;
@@ -100,17 +100,30 @@ impl News {
         }
     }
 
-    /// Returns the frontends that other hosts would still reach in plaintext, if encryption is required.
-    pub(super) fn frontends(&self, draft: &Draft<'_>) -> Option<NewFrontends> {
-        let addresses = self.frontend_addresses.added.keys().copied().collect();
-        let mut new = NewFrontends { addresses, ports: BTreeSet::new() };
-        for frontend in self.frontends.added.keys() {
-            match *frontend {
-                Exposed::NodePort(_, _, port) | Exposed::Port(_, _, port) => new.ports.insert(port),
-                Exposed::Address(address) => new.addresses.insert(address),
-            };
+    /// Returns the endpoints of the frontends that other hosts would still reach in plaintext, if encryption is required.
+    pub(super) fn endpoints(&self, draft: &Draft<'_>) -> Option<BTreeSet<SocketAddr>> {
+        if !draft.requires_encryption() {
+            return None;
         }
-        draft.requires_encryption().then_some(new)
+
+        let addresses = &self.frontend_addresses.added;
+        let has_added = |frontend| self.frontends.added.contains_key(&frontend);
+        let is_new = |service: &ServicePort, frontend: &Frontend| match frontend.place() {
+            (Some(address), port) => {
+                addresses.contains_key(&address)
+                    || has_added(Exposed::Address(address))
+                    || has_added(Exposed::Port(address, service.protocol, port))
+            }
+            (None, port) => {
+                !addresses.is_empty()
+                    || has_added(Exposed::NodePort(service.family, service.protocol, port))
+            }
+        };
+
+        let services = draft.compiled.services.services().map(Service::spec);
+        let new = services.filter(|service| service.frontends.iter().any(|it| is_new(service, it)));
+        let endpoints = new.flat_map(|service| &service.endpoints);
+        Some(endpoints.map(|endpoint| SocketAddr::new(endpoint.address, endpoint.port)).collect())
     }
 
     /// Whether other nodes may still use an egress address that has been deleted.
@@ -273,37 +286,40 @@ mod tests {
         }
     }
 
+    const NODE_PORT: &str = "{apiVersion: v1, kind: Service, metadata: {name: a}, \
+                             spec: {type: NodePort, ports: [{port: 80, nodePort: 30080}]}}\n---\n\
+                             {apiVersion: v1, kind: Endpoints, metadata: {name: a}, \
+                             subsets: [{addresses: [{ip: 10.244.1.2}], ports: [{port: 8080}]}]}";
+
+    fn new_endpoints(node: &mut Node) -> BTreeSet<SocketAddr> {
+        node.plan().paths().precautions.new_endpoints.clone().unwrap()
+    }
+
     #[test]
     fn an_address_stays_new_while_a_peer_does_not_answer() {
-        let is_new = |node: &mut Node| {
-            !node.plan().paths().precautions.new_frontends.clone().unwrap().addresses.is_empty()
-        };
         let mut node =
             Node::new(REQUIRE).with_peer(2, &userspace_software(EncryptionMode::Require));
-        assert!(!is_new(&mut node));
+        node.apply(NODE_PORT);
+        assert!(new_endpoints(&mut node).is_empty());
 
         node.host.addresses.insert([192, 0, 2, 50].into());
         node.wait(20);
-        assert!(is_new(&mut node));
+        assert_eq!(new_endpoints(&mut node).len(), 1);
 
         *node.member(2) = crate::testing::member(2, &userspace_software(EncryptionMode::Prefer));
         node.wait(6);
-        assert!(!is_new(&mut node));
+        assert!(new_endpoints(&mut node).is_empty());
     }
 
     #[test]
     fn a_node_port_is_new_for_five_seconds() {
-        let service = "{apiVersion: v1, kind: Service, metadata: {name: a}, \
-                       spec: {type: NodePort, ports: [{port: 80, nodePort: 30080}]}}";
-        let new_ports =
-            |node: &mut Node| node.plan().paths().precautions.new_frontends.clone().unwrap().ports;
         let mut node = Node::new(REQUIRE);
         node.plan();
 
-        node.apply(service);
+        node.apply(NODE_PORT);
         node.wait(4);
-        assert_eq!(new_ports(&mut node), [30_080].into());
+        assert_eq!(new_endpoints(&mut node), [([10, 244, 1, 2], 8080).into()].into());
         node.wait(1);
-        assert!(new_ports(&mut node).is_empty());
+        assert!(new_endpoints(&mut node).is_empty());
     }
 }

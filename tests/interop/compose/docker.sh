@@ -259,6 +259,8 @@ not is_published 192.168.77.1:8081
 on n1 nft delete table inet own
 eventually is_published 192.168.77.1:8081
 on n1 iptables -I DOCKER-USER -i eth0 -m conntrack --ctstate DNAT -j DROP
+not is_published 192.168.77.1:8081
+on n1 iptables -R DOCKER-USER 1 -i eth0 -o docker0 -j DROP
 eventually answers 'not protect published ports' n1 weft status -o json
 on n1 iptables -F DOCKER-USER
 eventually is_healthy n1

@@ -26,19 +26,7 @@ check() {
     serve n1 "$name-client" --network "$name"
     eventually is_published "192.168.77.1:${port}0"
 
-    # The host's NAT can lead to a published port.
-    for chain in PREROUTING OUTPUT; do
-        on n1 iptables -t nat -A $chain -p tcp --dport "${port}1" -j REDIRECT --to-ports "${port}0"
-        on n1 iptables -t nat -A $chain -p tcp --dport "${port}2" -j DNAT --to "192.168.77.1:${port}0"
-    done
-    for redirected in "${port}1" "${port}2"; do
-        eventually is_published "192.168.77.1:$redirected"
-        eventually on n1 "${fetch[@]}" "192.168.77.1:$redirected"
-        eventually gets n1 "$name-client" "192.168.77.1:$redirected"
-    done
-    eventually on n1 "${fetch[@]}" "127.0.0.1:${port}1"
-
-    # It can also take that port from one of the host's addresses.
+    # The host's NAT can take that port from one of the host's addresses.
     on n1 iptables -t nat -I PREROUTING -d 192.168.77.50 -p tcp --dport "${port}0" -j DNAT --to 192.168.77.50:9000
     [[ $(is_published "192.168.77.50:${port}0") == other ]]
     [[ $(is_published "192.168.77.1:${port}0") == page* ]]
@@ -52,6 +40,12 @@ check() {
 }
 check 1
 check 2 -d weft --ipam-driver weft
+
+# Unlike Docker's proxy, the kernel translates a connection only once.
+redirect=(PREROUTING -p tcp --dport 8021 -j REDIRECT --to-ports 8020)
+on n1 iptables -t nat -A "${redirect[@]}"
+eventually answers 'cannot lead to the published port 8020' n1 weft status -o json
+on n1 iptables -t nat -D "${redirect[@]}"
 
 # The other containers' replies still follow a rule for the host's address.
 on n1 docker network create -d weft --ipam-driver weft --subnet 172.22.3.0/24 plain

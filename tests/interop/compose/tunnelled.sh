@@ -33,9 +33,3 @@ eventually is_missed
 on n1 iptables -t nat -A PREROUTING -d 192.168.77.1 "${forwarding[@]}"
 eventually gets n2 blog 192.168.77.1:9000
 eventually is_healthy n1
-
-helper=(PREROUTING -p tcp --dport 8081 -j CT --helper ftp)
-on n1 iptables -t raw -A "${helper[@]}"
-eventually answers 'helper does not apply to the published port 8081' n1 weft status -o json
-on n1 iptables -t raw -D "${helper[@]}"
-eventually is_healthy n1

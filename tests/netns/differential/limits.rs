@@ -39,7 +39,7 @@ struct Limit {
     covers: fn(&Pair<'_>) -> bool,
 }
 
-const LIMITS: [Limit; 10] = [
+const LIMITS: [Limit; 8] = [
     Limit { words: "A server sees its real client", covers: keeps_the_client },
     Limit {
         words: "An endpoint on a node's own network sees",
@@ -48,11 +48,12 @@ const LIMITS: [Limit; 10] = [
     Limit { words: "So does a TFTP server", covers: hides_the_client_from_tftp },
     Limit { words: "Every Service has the pods' MTU", covers: has_the_mtu_of_pods },
     Limit { words: "The switch counts as a router", covers: counts_other_hops },
-    Limit { words: "A node's datagram for a Service without endpoints", covers: refuses_by_icmp },
+    Limit {
+        words: "A node's datagram for a Service without endpoints",
+        covers: refuses_differently,
+    },
     Limit { words: "Some exchanges work only under Weft", covers: works_without_nat },
-    Limit { words: "Conntrack helpers do not apply to the flows", covers: has_no_helpers },
-    Limit { words: "Path MTU discovery does not work from a node", covers: hides_the_path_mtu },
-    Limit { words: "A client may get no error when the TTL", covers: hides_an_expired_ttl },
+    Limit { words: "Conntrack helpers do not apply to those", covers: has_no_helpers },
 ];
 
 const EXPIRED: Event = Event::Error(ErrorKind::HostUnreachable);
@@ -88,12 +89,21 @@ fn counts_other_hops(pair: &Pair<'_>) -> bool {
         && !events.contains(&Event::Silence)
 }
 
-fn refuses_by_icmp(pair: &Pair<'_>) -> bool {
+fn refuses_differently(pair: &Pair<'_>) -> bool {
     // A socket without a peer, as in TFTP, is told of no ICMP error.
     let is_unconnected = pair.exchange.action == Action::Tftp;
     let refusal =
         if is_unconnected { Event::Silence } else { Event::Error(ErrorKind::ConnectionRefused) };
-    pair.linux == Event::Error(ErrorKind::PermissionDenied) && pair.weft == refusal
+    let unsent = Event::Error(ErrorKind::PermissionDenied);
+
+    let Exchange { client, target, .. } = *pair.exchange;
+    match target {
+        Target::Service(_, Frontend::ClusterIp) => (pair.linux, pair.weft) == (unsent, refusal),
+        Target::Service(_, Frontend::NodePort(node)) if node == client => {
+            (pair.linux, pair.weft) == (refusal, unsent)
+        }
+        Target::Service(..) | Target::Direct(_) => false,
+    }
 }
 
 fn works_without_nat(pair: &Pair<'_>) -> bool {
@@ -126,7 +136,7 @@ fn reaches_an_endpoint(target: Target) -> bool {
 fn has_no_helpers(pair: &Pair<'_>) -> bool {
     let Exchange { client, target, source_port, .. } = *pair.exchange;
     let lacks_snat = match target {
-        Target::Service(service, _) => service.is_local || Host::PODS.contains(&client),
+        Target::Service(..) => Host::PODS.contains(&client),
         // An earlier flow to a Service may still have a fixed port.
         Target::Direct(_) => source_port != 0,
     };
@@ -141,29 +151,6 @@ fn hides_the_client_from_tftp(pair: &Pair<'_>) -> bool {
         && pair.is_for_service()
         && matches!(pair.linux, Event::Client(_))
         && matches!(pair.weft, Event::Client(Some(Host::Node1 | Host::Node2)))
-}
-
-fn hides_the_path_mtu(pair: &Pair<'_>) -> bool {
-    let Exchange { client, target, action, .. } = *pair.exchange;
-    let Target::Service(service, frontend) = target else { return false };
-    let is_steered = [Frontend::NodePort(client), Frontend::ExternalIp].contains(&frontend);
-    let is_large = action.is_large() && matches!(action, Action::Datagram { .. });
-
-    // Linux remembers the MTU that it has discovered for another port of the address.
-    let is_refused = service.endpoint.is_none()
-        && matches!(pair.linux, Event::TooBig(_))
-        && pair.weft == Event::Error(ErrorKind::ConnectionRefused);
-
-    let lacks_the_error = matches!((pair.linux, pair.weft), (Event::TooBig(_), Event::Client(_)));
-
-    Host::NODES.contains(&client) && is_steered && is_large && (lacks_the_error || is_refused)
-}
-
-fn hides_an_expired_ttl(pair: &Pair<'_>) -> bool {
-    let Exchange { target, action, .. } = *pair.exchange;
-    let is_steered =
-        matches!(target, Target::Service(_, Frontend::NodePort(_) | Frontend::ExternalIp));
-    matches!(action, Action::Ttl(_)) && is_steered && pair.weft == Event::Silence
 }
 
 impl Pair<'_> {

@@ -51,7 +51,7 @@ const PATIENT: Duration = Duration::from_secs(2);
 const STARTUP: Duration = Duration::from_secs(60);
 
 /// Runs one seed, or consecutive ones from `WEFT_SEED` for `WEFT_SOAK_SECONDS`.
-#[test(costly)]
+#[test]
 fn sockets_see_what_they_see_under_kube_proxy() {
     require_labs();
     require_programs(&[IP, NFT, KUBE_PROXY]);

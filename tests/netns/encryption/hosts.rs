@@ -230,10 +230,10 @@ fn a_hosts_packets_that_cannot_take_the_tunnel_are_dropped() {
 
     run(&host, "ip route add default via 192.168.77.254 table 100");
     run(&host, "ip rule add from 192.168.77.1 to 240.0.0.0/4 lookup 100 priority 0");
-    assert!(is_dropped(1));
+    assert!(is_dropped(2));
 
-    run(&host, "ip rule add to 192.168.77.240 lookup 100");
-    assert!(is_dropped(240));
+    run(&host, "ip rule add to 10.244.0.0/16 lookup 100 priority 0");
+    assert!(is_dropped(1) && is_dropped(240));
     lab.finish();
 }
 

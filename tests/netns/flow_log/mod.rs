@@ -73,7 +73,7 @@ fn shop(name: &str, extra: &str) -> TestLab {
     lab
 }
 
-/// Returns the shop's NodePort once n1 steers it into the switch, which is after the API lists the Service.
+/// Returns the shop's NodePort once n1 serves it, which is after the API lists the Service.
 #[track_caller]
 fn node_port(lab: &Lab) -> SocketAddr {
     let node = lab.namespace("n1").unwrap();

@@ -165,9 +165,7 @@ fn each_connection_has_its_names_and_its_rule(extra: &str) {
     assert!(explained.contains(WEB) && explained.contains(JOB), "{explained}");
 
     assert!(is_denied(&lab, WEB, "10.96.0.82:81".parse().unwrap()));
-    assert!(is_denied(&lab, WORLD, "192.168.77.1:30081".parse().unwrap()));
     expected.insert(4, "1 shop/web > shop/idle via shop/idle:81 TCP 81 allowed");
-    expected.push("1 internet > shop/idle via shop/idle:81 TCP 30081 allowed");
     wait_for_edges(&lab, &expected);
     assert!(shell(&lab, "weft flows --node n1 --edges --service idle:81").contains("no endpoint"));
     assert!(

@@ -24,12 +24,6 @@ fn conflicting_routes_and_rules_are_named() {
             true,
         ),
         (
-            "ip rule add to 240.0.0.0/4 lookup 52 priority 0",
-            "the traffic for 240.119.0.0/16",
-            "ip rule del lookup 52",
-            true,
-        ),
-        (
             "ip route add blackhole 10.244.200.0/26",
             "`ip route del 10.244.200.0/26`",
             "ip route del 10.244.200.0/26",

@@ -92,7 +92,7 @@ fn repeated_drift_is_logged_once_and_reported() {
 #[test]
 fn changes_to_other_tables_do_not_reload_the_table() {
     let lab = damageable("bystander");
-    let handles = || on_node(&lab, "nft -a list chain inet weft services_in");
+    let handles = || on_node(&lab, "nft -a list chain inet weft untracked_in");
     let before = handles();
     on_node(&lab, "nft add table inet other; nft add table ip weft; nft delete table inet other");
     // The next repair shows that a check has run since.

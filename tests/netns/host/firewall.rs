@@ -186,7 +186,6 @@ fn other_firewalls_are_named_until_they_are_opened() {
             "DNS queries",
         ),
         ("prerouting", "iifname weft0 drop", "all packets from pods"),
-        ("prerouting", "iifname weft0 ip saddr 192.168.77.0/24 drop", "replies of IPv4 NodePorts"),
         ("output", "oifname weft0 drop", "from this node to pods"),
     ] {
         let table = format!(

@@ -2,17 +2,15 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use lab::{Namespace, WORLD};
+use lab::{Namespace, UNDERLAY, WORLD};
 
 use super::{PATIENCE, PORT, assert_recovers, cluster, on_node};
 use crate::common::place::{add_pod_with_host_port, pod};
-use crate::common::service::{Connection, address, ask, serve, tcp, udp, udp_socket};
-use crate::common::{
-    IPTABLES, SYSCTL, TestLab, counted, eventually, nft, require_programs, run, within,
-};
+use crate::common::service::{Connection, address, ask, expose, serve, tcp, udp, udp_socket};
+use crate::common::{IPTABLES, TestLab, counted, eventually, nft, require_programs, run, within};
 
 const NODE_PORT: &str = "192.168.77.1:30080";
 const HOST_PORT: &str = "192.168.77.1:8081";
@@ -70,12 +68,12 @@ fn filter_rules_see_the_endpoint_in_both_directions() {
         assert_closes(&lab, "output", &request, "n1", to);
     }
     assert_closes(&lab, "output", &is("n2-p1", true)[0], "n1", "192.168.77.240:80");
-    assert_closes(&lab, "output", "ip daddr 10.244.0.0/16", "n1", "10.96.0.80:80");
+    assert_closes(&lab, "output", "ip daddr 10.96.0.0/12", "n1", "10.96.0.80:80");
     lab.finish();
 }
 
 #[test]
-fn several_endpoints_show_the_pod_range_and_their_port() {
+fn each_of_several_endpoints_shows_its_address() {
     let mut lab = cluster("view-range", "");
     let second =
         lab.add_pod_as("n1", "lab", [("app".to_owned(), "web".to_owned())].into()).unwrap();
@@ -86,7 +84,9 @@ fn several_endpoints_show_the_pod_range_and_their_port() {
         tcp(&world, node_port).is_ok_and(|answer| answer.server == second)
     });
 
-    assert_closes(&lab, "forward", "ip daddr 10.244.0.0/16 tcp dport 8080", WORLD, NODE_PORT);
+    let [one, other] = [&*second, "n2-p1"].map(|name| address(&pod(&lab, name).addresses, true));
+    let to_both = format!("ct status dnat ip daddr {{ {one}, {other} }} tcp dport 8080");
+    assert_closes(&lab, "forward", &to_both, WORLD, NODE_PORT);
     assert_closes(
         &lab,
         "forward",
@@ -135,7 +135,6 @@ fn flannels_accept_rules_and_a_bogon_filter_let_everything_pass() {
     lab.finish();
 }
 
-/// Such an entry has no room for conntrack labels.
 #[test]
 fn a_client_that_conntrack_has_seen_before_the_start_is_served() {
     let mut lab = cluster("view-early", "");
@@ -152,68 +151,36 @@ fn a_client_that_conntrack_has_seen_before_the_start_is_served() {
 }
 
 #[test]
-fn a_rule_holds_for_a_flow_whose_entry_has_begun_with_the_server() {
-    let mut lab = cluster("view-reversed", "");
-    require_programs(&[SYSCTL]);
-    on_node(&lab, "sysctl net.netfilter.nf_conntrack_udp_timeout=1");
-    let published = add_pod_with_host_port(&mut lab, "n1", "published", (8081, PORT));
-    let server = lab.namespace(&published).unwrap().run(|| UdpSocket::bind(("0.0.0.0", PORT)));
-    let server = server.unwrap().unwrap();
-    server.set_read_timeout(Some(PATIENCE)).unwrap();
-
-    let client = udp_socket(&lab.namespace(WORLD).unwrap(), HOST_PORT.parse().unwrap()).unwrap();
-    client.set_read_timeout(Some(PATIENCE)).unwrap();
-    let arrival = || client.send(b"?").and_then(|_| server.recv_from(&mut [0; 8]));
-    let (_, seen) = within(Duration::from_secs(20), arrival);
-
-    filter(&lab, "forward", "iifname eth0 ip daddr 10.244.0.0/16 drop");
-    let node = lab.namespace("n1").unwrap();
-    let entries = || node.run(|| fs::read_to_string("/proc/thread-self/net/nf_conntrack"));
-    eventually("the entry expires", || !entries().unwrap().unwrap().contains("port=8081"));
-
-    on_node(&lab, "sysctl net.netfilter.nf_conntrack_udp_timeout=100");
-    server.send_to(b"!", seen).unwrap();
-    eventually("the server's datagram has passed", || client.recv(&mut [0; 8]).is_ok());
-    assert_eq!(arrival().unwrap_err().kind(), ErrorKind::WouldBlock);
-    lab.finish();
-}
-
-#[test]
 fn a_rule_against_spoofed_loopback_addresses_leaves_the_hosts_own_ports_open() {
     let lab = cluster("view-loopback", "");
-    filter(&lab, "input", "iifname lo accept; ip saddr 127.0.0.0/8 drop");
+    let rules = "iifname lo accept; ip saddr 127.0.0.0/8 drop; ip daddr 127.0.0.0/8 drop";
+    filter(&lab, "input", rules);
     let node = lab.namespace("n1").unwrap();
     eventually("the NodePort answers on loopback", || connects(&node, "127.0.0.1:30080"));
     lab.finish();
 }
 
 #[test]
-fn a_setting_keeps_the_endpoints_hidden() {
-    let lab = cluster("view-off", "[firewall]\nshow_endpoints = false\n");
-    filter(&lab, "forward", "iifname eth0 ct state new ip daddr 10.244.0.0/16 drop");
-    assert_recovers(&lab, "a rule for the pod range");
-    assert_closes(&lab, "forward", "tcp dport 30080", WORLD, NODE_PORT);
-    lab.finish();
-}
-
-/// The manual of release 0.1.2 had this rule.
-#[test]
-fn a_rule_for_a_published_port_on_the_interface_keeps_working() {
-    let mut lab = cluster("view-kept", "");
+fn an_endpoint_on_another_machine_is_served_although_forward_drops() {
+    let lab = cluster("view-foreign", "");
     require_programs(&[IPTABLES]);
-    publish(&mut lab);
-    let world = lab.namespace(WORLD).unwrap();
-    eventually("the host port answers", || connects(&world, HOST_PORT));
+    on_node(&lab, "iptables-nft -P FORWARD DROP");
+    let gateway = lab.admin("n1").unwrap().status().unwrap().leases[0].iter().nth(1).unwrap();
+    let underlay = [192, 168, 77, 1].into();
 
-    lab.stop("n1").unwrap();
-    on_node(
-        &lab,
-        "iptables-nft -N DOCKER-USER; iptables-nft -A FORWARD -j DOCKER-USER; \
-         iptables-nft -A DOCKER-USER -i eth0 -o weft0 -p tcp --dport 8081 -j DROP",
-    );
-    lab.start("n1").unwrap();
-    assert_recovers(&lab, "a restart");
-    assert!(!connects(&world, HOST_PORT));
-    assert!(udp(&world, HOST_PORT.parse().unwrap()).is_ok());
+    // Another node is reached through the tunnel.
+    for (port, server, host, source) in
+        [(30_081, "n2", 2, gateway), (30_082, UNDERLAY, 254, underlay)]
+    {
+        serve(&lab, server, 80);
+        expose(&lab, port, [192, 168, 77, host].into());
+
+        for (client, address) in [(WORLD, underlay), ("n1", [127, 0, 0, 1].into())] {
+            let client = lab.namespace(client).unwrap();
+            let to = SocketAddr::new(address, port);
+            let answer = within(Duration::from_secs(20), || tcp(&client, to));
+            assert_eq!((&*answer.server, answer.seen), (server, source));
+        }
+    }
     lab.finish();
 }

@@ -57,24 +57,6 @@ fn a_slow_start_asks_systemd_for_more_time() {
 }
 
 #[test]
-fn the_status_reports_an_nft_that_cannot_show_endpoints() {
-    let mut lab = cluster("nft-old", "");
-    let script = format!(
-        "rules=$({cat})\n\
-         case $rules in *'chain show_own {{'*) echo 'Error: not supported' >&2; exit 1;; esac\n\
-         printf '%s\\n' \"$rules\" | $nft \"$@\"",
-        cat = find("cat").unwrap().display()
-    );
-    let weftd = restart_with_nft(&mut lab, &script);
-
-    assert_recovers(&lab, "a restart");
-    let problems = lab.admin("n1").unwrap().status().unwrap().problems;
-    assert!(problems.iter().any(|problem| problem.text.contains("show_endpoints")), "{problems:?}");
-    daemon::stop(weftd);
-    lab.finish();
-}
-
-#[test]
 fn the_status_names_an_old_nft_that_refuses_rules() {
     let mut lab = cluster("nft-0-9", "");
     let script = format!(

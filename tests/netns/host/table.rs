@@ -81,7 +81,7 @@ fn a_replacement_undoes_every_kind_of_edit() {
         "add set inet weft foreign { type ipv4_addr; flags dynamic; }",
         "add chain inet weft target; add map inet weft jumps { type mark : verdict; elements = { 1 : jump target }; }",
         "add counter inet weft foreign",
-        "add chain inet weft services_in { policy drop; }",
+        "add chain inet weft untracked_in { policy drop; }",
         "add table inet weft { flags dormant; }",
         "delete table inet weft; add table inet weft; add set inet weft nodes4 { type mark; }",
         "delete chain inet weft sockets_in; add chain inet weft sockets_in { type filter hook forward priority 7; }",

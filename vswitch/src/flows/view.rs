@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::flows::slot::{SERVICE, lower_32, split};
 use crate::flows::state::Seen;
 use crate::flows::{FlowProtocol, FlowTable, PLAIN, Ticks};
-use crate::service::{Family, Service, ServiceTable, meant_by};
+use crate::service::{Family, Service, ServiceTable};
 use crate::sync::Ordering;
 
 /// A snapshot of one flow.
@@ -96,7 +96,7 @@ impl FlowTable {
         Some(FlowView {
             protocol,
             client: original.source,
-            frontend: (meant_by(original.destination.0), original.destination.1),
+            frontend: original.destination,
             endpoint: reply.source,
             seen_as: reply.destination,
             service: names[SERVICE],

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::policy::{Ends, Stage};
 use crate::flows::{FlowProtocol, FlowTable};
 use crate::policy::{Direction, PolicyVerdict};
-use crate::service::{Family, Service, meant_by};
+use crate::service::{Family, Service};
 use crate::tables::{Route, Tables};
 
 /// A connection without its source port.
@@ -62,10 +62,19 @@ impl Metered {
     /// Returns the Service that the client has addressed.
     pub fn service<'t>(&self, tables: &'t Tables) -> Option<&'t Service> {
         let protocol = self.protocol.service().filter(|_| self.is_for_service())?;
-        let (services, address, port) =
-            (tables.services(), meant_by(self.frontend.0), self.frontend.1);
+        let services = tables.services();
+        let (address, port) = self.frontend;
         let by_address = services.frontend(address, port, protocol).map(|(service, _)| service);
         by_address.or_else(|| services.node_port(Family::of(address), port, protocol))
+    }
+
+    /// Whether it is another machine's that the host has forwarded, as after the DNAT of a frontend.
+    pub fn is_forwarded(&self, tables: &Tables) -> bool {
+        let is_external =
+            tables.route(self.client) == Route::Outside && !tables.is_own(self.client);
+        !self.is_from_tunnel
+            && !self.is_for_service()
+            && (is_external || tables.is_other_host(self.client))
     }
 
     /// Evaluates the rules of both ends, whichever node enforces them. Nothing is counted.

@@ -35,7 +35,7 @@
 //! for the same reason.
 //!
 //! **DNAT on the host.** Traffic from pods and other nodes normally bypasses the host. If the host
-//! forwards it, as with the `portmap` plugin, the flow is tracked and its replies go to the host.
+//! forwards it, as from another node's host to a NodePort, the flow is tracked and its replies go to the host.
 //!
 //! Policies are enforced after this stage, on the real client and endpoint
 //! ([`crate::pipeline::policy`]). Both stages use the same flow table, so the lookup result is
@@ -246,15 +246,19 @@ impl<'t> Stage<'t> {
                 || self.is_via_host(ip.source, ip.destination))
     }
 
-    /// Whether the host forwarded a packet between addresses that the switch connects directly.
+    /// Whether the host forwarded a packet whose replies would not return to it by their address.
     #[inline]
     fn is_via_host(&self, source: IpAddr, destination: IpAddr) -> bool {
+        let tables = self.tables;
         self.client == Some(PortKind::Host)
-            && matches!(
-                (self.tables.route(source), self.tables.route(destination)),
+            && match (tables.route(source), tables.route(destination)) {
                 (Route::Port(_) | Route::Node(_), Route::Port(_))
-                    | (Route::Port(_), Route::Node(_))
-            )
+                | (Route::Port(_), Route::Node(_)) => true,
+                (Route::Nobody | Route::Outside, Route::Port(_)) => {
+                    tables.is_other_host(source) || tables.is_absent_node(source)
+                }
+                _ => false,
+            }
     }
 
     /// Whether the host forwarded a pod's packet, as after its own DNAT.

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::service::{Family, FrontendKind, Pool, Protocol, Service, TrafficPolicy, meant_by};
+use crate::service::{Family, FrontendKind, Pool, Protocol, Service, TrafficPolicy};
 use crate::tables::{Route, Tables};
 use crate::verdict::Reason;
 use crate::wire::udp::TFTP_PORT;
@@ -101,7 +101,7 @@ pub struct Refusal<'t> {
 /// Decides how to handle a packet from a client of `class` with the address `source`.
 pub fn decide(tables: &Tables, class: Class, source: IpAddr, target: Target) -> Decision<'_> {
     let table = tables.services();
-    let address = meant_by(target.address);
+    let address = target.address;
     if address.is_loopback() && !matches!(class, Class::Node | Class::Outside) {
         return Decision::Pass;
     }
@@ -175,16 +175,22 @@ fn choose<'t>(
     Decision::Choose(Choice { service, pool, kind, policy })
 }
 
-/// Whether a packet routed in by the host is from a machine outside the cluster to a pod on another
-/// node. Such packets need SNAT, as for remote Service endpoints: the peer would drop the foreign
-/// source, and replies would bypass this node. So do those from this node's address to a pod on a
-/// flannel node, which would masquerade the replies.
+/// Whether a packet routed in by the host is from another machine to a pod on another node. Such packets
+/// need SNAT, as for remote Service endpoints: the peer would drop the foreign source, and replies
+/// would bypass this node. So do those from this node's address to a pod on a flannel node, which would
+/// masquerade the replies.
 #[inline]
 pub(crate) fn is_handed_on(tables: &Tables, source: IpAddr, destination: IpAddr) -> bool {
-    let is_foreign_source = tables.route(source) == Route::Outside
-        || (tables.is_on_flannel_node(destination)
-            && !tables.is_unmasqueraded
-            && tables.is_node(source));
+    let is_foreign_source = match tables.route(source) {
+        Route::Outside => true,
+        Route::Node(_) | Route::Nobody => tables.is_other_host(source),
+        Route::Host => {
+            tables.is_on_flannel_node(destination)
+                && !tables.is_unmasqueraded
+                && tables.is_node(source)
+        }
+        Route::Port(_) | Route::Router => false,
+    };
     is_foreign_source && tables.is_pod_elsewhere(destination)
 }
 
@@ -203,7 +209,8 @@ fn is_in_source_ranges(
         own.filter(|own| !own.is_loopback() && own.is_ipv4() == source.is_ipv4())
             .any(|own| service.admits(address, own))
     };
-    service.admits(address, source) || (service.has_load_balancer_ip(source) && includes_node())
+    service.admits(address, source)
+        || (service.load_balancer_ips().any(|own| own == source) && includes_node())
 }
 
 /// Whether this node serves the NodePorts of `address`. A pod's own node load balances its packets

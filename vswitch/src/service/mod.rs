@@ -15,7 +15,6 @@
 
 mod decide;
 mod filter;
-mod loopback;
 mod maglev;
 mod pool;
 mod ranges;
@@ -31,8 +30,6 @@ use ipnetwork::IpNetwork;
 pub use decide::{Choice, Class, Decision, Refusal, Target, decide, must_masquerade};
 pub(crate) use decide::{is_handed_on, is_left_to_peer, is_own_address};
 pub(crate) use filter::AddressFilter;
-pub use loopback::{LOOPBACKS, Loopback};
-pub(crate) use loopback::{meant_by, seen_as};
 pub use maglev::{Maglev, TABLE_LEN_MAX, table_len};
 pub use pool::{Pick, Pool};
 pub use table::{Service, ServiceError, ServiceTable, ServiceTableBuilder};

@@ -54,6 +54,16 @@ impl Slots {
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.parts.iter().flat_map(|part| part.iter().flatten())
     }
+
+    /// Iterates over the Services, except those that `other` shares.
+    pub(super) fn unshared<'s>(
+        &'s self,
+        other: &'s Self,
+    ) -> impl Iterator<Item = &'s Arc<Service>> {
+        let is_shared = |ix: usize, own| other.get(ix).is_some_and(|it| Arc::ptr_eq(it, own));
+        let all = (0..self.len).filter_map(|ix| Some((ix, self.get(ix)?)));
+        all.filter(move |(ix, own)| !is_shared(*ix, *own)).map(|(_, own)| own)
+    }
 }
 
 type Name = (Arc<str>, Family);

@@ -15,7 +15,7 @@ use crate::service::ranges::Ranges;
 use crate::service::shared::{Names, Slots};
 use crate::service::{
     Algorithm, Endpoint, EndpointState, Family, Frontend, FrontendKind, Protocol, ServicePort,
-    TrafficPolicy, seen_as,
+    TrafficPolicy,
 };
 
 /// All Services of a node: immutable, and shared between snapshots of [`crate::tables::Tables`].
@@ -220,11 +220,16 @@ impl Service {
         !self.cluster.is_empty()
     }
 
-    /// Whether `address` is one of the Service's LoadBalancer IPs.
-    pub(super) fn has_load_balancer_ip(&self, address: IpAddr) -> bool {
-        self.spec.frontends.iter().any(
-            |frontend| matches!(frontend, Frontend::LoadBalancer { address: own, .. } if *own == address),
-        )
+    /// Whether it has another frontend than a cluster IP.
+    pub fn is_exposed(&self) -> bool {
+        self.spec.frontends.iter().any(|frontend| frontend.kind() != FrontendKind::ClusterIp)
+    }
+
+    /// Its LoadBalancer IPs.
+    pub fn load_balancer_ips(&self) -> impl Iterator<Item = IpAddr> {
+        let balancers =
+            self.spec.frontends.iter().filter(|it| it.kind() == FrontendKind::LoadBalancer);
+        balancers.filter_map(|frontend| frontend.place().0)
     }
 
     /// Whether the source ranges of the LoadBalancer IP `address` allow `source`.
@@ -282,6 +287,12 @@ impl ServiceTable {
         self.services.iter().map(Arc::as_ref)
     }
 
+    /// The Services that `other` lacks, or has in another form. This is quick if one is an edit of the other.
+    pub fn not_in<'t>(&'t self, other: &'t Self) -> impl Iterator<Item = &'t Service> {
+        let unshared = self.services.unshared(&other.services).map(Arc::as_ref);
+        unshared.filter(|own| other.service(own.name(), own.spec.family) != Some(own))
+    }
+
     /// The Service of this name and family.
     pub fn service(&self, name: &str, family: Family) -> Option<&Service> {
         self.at(self.by_name.get(name, family)?)
@@ -293,7 +304,7 @@ impl ServiceTable {
     }
 
     /// The NodePort addresses, in addition to the nodes' underlay addresses.
-    pub(crate) fn node_addresses(&self) -> &[IpAddr] {
+    pub fn node_addresses(&self) -> &[IpAddr] {
         &self.node_addresses
     }
 
@@ -361,6 +372,17 @@ impl ServiceTable {
     ) -> Option<(&Service, FrontendKind)> {
         let place = self.frontends.get(&Key { address, port, protocol })?;
         Some((self.at(place.service)?, place.kind))
+    }
+
+    /// Looks up the Service that a client of the host reaches at an address and port.
+    pub fn exposed(&self, address: IpAddr, port: u16, protocol: Protocol) -> Option<&Service> {
+        match self.frontend(address, port, protocol) {
+            Some((service, kind)) => (kind != FrontendKind::ClusterIp).then_some(service),
+            None if self.node_addresses.contains(&address) => {
+                self.node_port(Family::of(address), port, protocol)
+            }
+            None => None,
+        }
     }
 
     /// Looks up the Service for a NodePort.
@@ -487,7 +509,7 @@ impl ServiceTableBuilder {
         let table = &mut self.table;
         table.generation = generation;
         let mut filter = AddressFilter::with_room(table.frontends.len());
-        for address in table.frontends.keys().flat_map(|key| seen_as(key.address)) {
+        for address in table.frontends.keys().map(|key| key.address) {
             filter.insert(address);
         }
         table.filter = filter;

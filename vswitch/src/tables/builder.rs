@@ -17,7 +17,7 @@ use crate::mac::Mac;
 use crate::observe::Observer;
 use crate::policy::{Enforcement, Established, PolicyTable};
 use crate::prefix_map::PrefixMap;
-use crate::service::{AddressFilter, ServiceTable, seen_as};
+use crate::service::{AddressFilter, ServiceTable};
 
 /// Builder for [`Tables`].
 #[derive(Debug)]
@@ -252,7 +252,7 @@ impl TablesBuilder {
         let mut filter = tables.services.filter().clone();
         if tables.services.has_node_ports() {
             let peers = tables.peers.iter().map(|peer| peer.underlay.ip());
-            let own = tables.services.node_addresses().iter().copied().flat_map(seen_as);
+            let own = tables.services.node_addresses().iter().copied();
             peers.chain(own).chain(tables.node.underlay).for_each(|node| filter.insert(node));
         }
         self.tables.has_service_addresses = !filter.is_empty() || self.tables.services.has_ranges();

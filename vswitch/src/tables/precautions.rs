@@ -1,7 +1,7 @@
 //! The traffic that is held back because the nodes' views may differ.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use super::{Gate, Route, Tables, TablesBuilder};
@@ -19,8 +19,8 @@ pub struct Precautions {
     /// NodePorts, because SNAT would hide them from the policies. The same holds for a Service's former
     /// address, which another node may still serve.
     pub absent: BTreeMap<IpAddr, Vec<PortRange>>,
-    /// The frontends that other hosts may not know yet. `None` unless encryption is required.
-    pub new_frontends: Option<NewFrontends>,
+    /// The endpoints of the frontends that other hosts may not know yet. `None` unless encryption is required.
+    pub new_endpoints: Option<BTreeSet<SocketAddr>>,
     /// The addresses of the nodes that do not encrypt, although this one requires it.
     pub plaintext_hosts: BTreeSet<IpAddr>,
     /// The public addresses of the nodes behind NAT. Other clients may have them too, and are never refused.
@@ -36,15 +36,6 @@ pub struct PortRange {
     pub protocol: u8,
     /// Their numbers.
     pub ports: RangeInclusive<u16>,
-}
-
-/// The ports and the addresses that this node has just begun to serve.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NewFrontends {
-    /// The ports, on any address.
-    pub ports: BTreeSet<u16>,
-    /// The addresses, with any port.
-    pub addresses: BTreeSet<IpAddr>,
 }
 
 impl TablesBuilder {
@@ -103,24 +94,23 @@ impl Tables {
 
     #[inline]
     pub(crate) fn requires_encryption(&self) -> bool {
-        self.precautions.new_frontends.is_some()
+        self.precautions.new_endpoints.is_some()
     }
 
     /// Whether `client` is another node's host that would have used the tunnel, had it had its rules, encryption
-    /// and the frontend. Unless its packet `may_be_first`, that connection has begun there.
+    /// and the frontend of `endpoint`. Unless its packet `may_be_first`, that connection has begun there.
     pub(crate) fn is_unprepared_host(
         &self,
         client: IpAddr,
-        frontend: (IpAddr, u16),
+        endpoint: (IpAddr, u16),
         may_be_first: bool,
     ) -> bool {
-        let Some(new) = &self.precautions.new_frontends else { return false };
+        let Some(new) = &self.precautions.new_endpoints else { return false };
         if self.precautions.plaintext_hosts.contains(&client) {
             return true;
         }
 
-        let (address, port) = frontend;
-        let is_new = new.addresses.contains(&address) || new.ports.contains(&port);
+        let is_new = new.contains(&endpoint.into());
         self.is_other_host(client)
             && !self.precautions.sites.contains(&client)
             && (is_new || !may_be_first || self.route(client) == Route::Nobody)

@@ -9,8 +9,7 @@ use vswitch::frame::{Checksum, Gso, GsoKind, Ingress};
 use vswitch::mac::Mac;
 use vswitch::port::PortIx;
 use vswitch::tables::{
-    Awaited, EgressPath, EgressTable, LinkedRange, NewFrontends, NextHop, PortEntry, PortKind,
-    Precautions,
+    Awaited, EgressPath, EgressTable, LinkedRange, NextHop, PortEntry, PortKind, Precautions,
 };
 use vswitch::verdict::{Egress, Reason};
 
@@ -281,8 +280,7 @@ fn pods_do_not_reach_the_tunnel() {
 
 #[test]
 fn with_required_encryption_pods_reach_only_their_own_nodes_tunnel() {
-    let precautions =
-        Precautions { new_frontends: Some(NewFrontends::default()), ..Precautions::default() };
+    let precautions = Precautions { new_endpoints: Some([].into()), ..Precautions::default() };
     let tables = built(host_builder(), |it| {
         it.precautions(precautions).public_address(Some(ip("203.0.113.7"))).segment_port(Some(4788))
     });

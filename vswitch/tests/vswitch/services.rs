@@ -25,7 +25,7 @@ use vswitch::service::{
     Algorithm, Endpoint, EndpointState, Family, Frontend, Protocol, ServicePort,
     ServiceTableBuilder, TrafficPolicy,
 };
-use vswitch::tables::{Masquerade, NewFrontends, Precautions, Tables};
+use vswitch::tables::{Masquerade, Precautions, Tables};
 use vswitch::verdict::{Egress, Reason};
 use vswitch::wire::sctp::chunk;
 use vswitch::wire::tcp::flag::{ACK, FIN, RST, SYN};

@@ -10,7 +10,7 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 pub struct FirewallConfig {
     /// Whether Weft adds accept rules for its traffic to iptables chains that drop by default.
     pub accept_rules: bool,
-    /// Whether filter rules see the endpoint of a Service or host port instead of its frontend.
+    /// Always true.
     pub show_endpoints: bool,
 }
 
@@ -37,8 +37,8 @@ pub(crate) const SCHEMA: Section = Section {
             name: "show_endpoints",
             kind: Kind::Switch,
             default: Omitted::Fixed,
-            doc: "Let rules in `FORWARD` and `OUTPUT` see the pod's address and port behind a Service or host port, as under \
-              kube-proxy and Docker. With `false`, they see the port that the client has used, and no pod address.",
+            doc: "Must be `true`. Rules in `FORWARD` and `OUTPUT` always see the pod's address and port behind a NodePort or \
+              host port.",
         },
     ],
 };

@@ -141,7 +141,8 @@ pub(crate) const SCHEMA: Section = Section {
             doc: "Algorithm that selects the endpoint for a new connection. `maglev` uses \
                   consistent hashing: all nodes make the same choice, and endpoint changes remap \
                   few connections. `random` picks a random endpoint. `least-connections` picks two \
-                  at random and uses the one with fewer connections through this node.",
+                  at random and uses the one with fewer connections through this node. Where the \
+                  host's kernel selects the endpoint, as for external clients, it always uses a hash.",
         },
     ],
 };

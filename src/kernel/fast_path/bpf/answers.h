@@ -105,8 +105,9 @@ OUTLINE int is_allowed(const struct shared *s, struct connection *new, const str
     // After SNAT, only this node can apply the rules of a remote endpoint.
     if (!has_rules && !(is_masqueraded && to->kind == PEER)) return 1;
     struct verdict_key key = { 8 * sizeof key.question, { new->translated.destination, .form = UNGUARDED } };
-    if (is_handed_on) key.question.form |= FOR_ROUTED_CLIENT;
     if ((!has_rules || is_handed_on) && bpf_map_lookup_elem(&verdicts_1, &key)) return do_verdicts_hold(s);
+    key.question.form |= FOR_ROUTED_CLIENT;
+    if (is_handed_on && bpf_map_lookup_elem(&verdicts_1, &key)) return do_verdicts_hold(s);
     if (!is_for_peer && !is_masqueraded && is_free(&key, from, &new->original.source, FREE_CLIENT) &&
         is_free(&key, to, &new->translated.destination, FREE_SERVER)) {
         return do_verdicts_hold(s);

@@ -73,13 +73,21 @@ INLINE int is_routed(const struct packet *p, const struct decision *d) {
 
 // Follows `is_handed_on` of the switch.
 INLINE int is_from_routed_client(const struct packet *p, const struct decision *d) {
-    return d->ingress == FROM_HOST && p->has_ports && is_external(d->from) && d->to->kind == PEER;
+    int is_foreign = is_external(d->from) || d->from->kind == NODE;
+    return d->ingress == FROM_HOST && p->has_ports && is_foreign && d->to->kind == PEER;
 }
 
 // Follows `is_via_host` of the switch.
 INLINE int is_forwarded_by_host(const struct packet *p, const struct decision *d) {
     int is_direct = d->to->kind == POD ? d->from->kind == POD || is_remote(d->from) : d->from->kind == POD && is_remote(d->to);
     return d->ingress == FROM_HOST && p->has_ports && is_direct;
+}
+
+// Returns the first state of a connection that the host has forwarded from a pod or from another node.
+INLINE __u64 state_beside_tunnel(const struct decision *d) {
+    // Only the switch knows which hosts should have encrypted.
+    int needs_switch = is_pod(d->from) || d->host->requires_encryption;
+    return needs_switch && is_switch_ready(d->shared) ? BESIDE_TUNNEL | PAUSED : BESIDE_TUNNEL;
 }
 
 // Follows `must_masquerade` of the switch.
@@ -294,14 +302,13 @@ OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
     if (to->kind == NODE && traits(to) & ABSENT && may_open && is_daemon_alive(d->shared)) return UNCACHED;
     if (new->service == PLAIN && is_forwarded_by_host(p, d) && !is_same_address(&p->tuple.source, &p->tuple.destination)) {
         new->service = VIA_HOST;
-        new->state = is_switch_ready(d->shared) ? BESIDE_TUNNEL | PAUSED : BESIDE_TUNNEL;
+        new->state = state_beside_tunnel(d);
     } else if (d->ingress == FROM_HOST && is_pod(from)) {
         // The host's DNAT has led to a Service, or back to the client.
         return UNCACHED;
     } else if (new->service == PLAIN && is_from_routed_client(p, d)) {
         new->service = HANDED_ON;
-        // Only the switch tells the replies to an egress address apart.
-        if (is_switch_ready(d->shared)) new->state |= PAUSED;
+        if (from->kind == NODE) new->state = state_beside_tunnel(d);
     }
     if (new->service == PLAIN) {
         if (!is_routed(p, d)) return UNCACHED;

@@ -1,6 +1,6 @@
 //! The operator's rules for single ports, which the pods of other nodes bypass in the tunnel. No I/O.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use ipnetwork::IpNetwork;
@@ -46,13 +46,29 @@ pub(super) fn forwarded(listing: &str, own: &str) -> Vec<RangeInclusive<u16>> {
     all
 }
 
-/// Returns the ports to which `listing`, of the `raw` table, assigns a conntrack helper.
-pub(super) fn helped(listing: &str) -> Vec<RangeInclusive<u16>> {
-    let rules = listing.lines().filter(|rule| rule.contains(" --helper ") && !rule.contains(" ! "));
-    rules.flat_map(destination_ports).take(FORWARDED_MAX).collect()
+/// A NAT rule that leads to one port.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Redirect {
+    /// As `iptables -S` lists it.
+    pub rule: String,
+    /// The new destination, or `None` for the host itself.
+    pub address: Option<IpAddr>,
+    /// The new port.
+    pub port: u16,
 }
 
-fn destination_ports(rule: &str) -> impl Iterator<Item = RangeInclusive<u16>> {
+/// Returns those in `listing`, of `PREROUTING`.
+pub(super) fn redirects(listing: &str) -> Vec<Redirect> {
+    let redirect = |rule: &str| {
+        let target = value(rule, "--to-destination").and_then(|it| it.parse::<SocketAddr>().ok());
+        let port =
+            target.map(|it| it.port()).or_else(|| value(rule, "--to-ports")?.parse().ok())?;
+        Some(Redirect { rule: rule.to_owned(), address: target.map(|it| it.ip()), port })
+    };
+    listing.lines().filter_map(redirect).take(FORWARDED_MAX).collect()
+}
+
+pub(super) fn destination_ports(rule: &str) -> impl Iterator<Item = RangeInclusive<u16>> {
     let list = value(rule, "--dport").or_else(|| value(rule, "--dports"));
     list.into_iter().flat_map(|list| list.split(',')).filter_map(port_range)
 }
@@ -84,10 +100,13 @@ mod tests {
     }
 
     #[test]
-    fn only_the_rules_with_a_helper_count() {
-        let listing = "-A PREROUTING -p tcp -m tcp --dport 21 -j CT --helper ftp\n\
-                       -A PREROUTING -p udp -m udp --dport 53 -j CT --notrack";
-        assert_eq!(helped(listing), [21..=21]);
+    fn a_redirect_has_its_new_port() {
+        let listing = "-A PREROUTING -p tcp -m tcp --dport 80 -j REDIRECT --to-ports 8080\n\
+                       -A PREROUTING -p tcp -m tcp --dport 81 -j DNAT --to-destination 192.0.2.1:8081\n\
+                       -A PREROUTING -p tcp -m tcp --dport 82 -j DNAT --to-destination 192.0.2.1";
+        let targets =
+            Vec::from_iter(redirects(listing).into_iter().map(|it| (it.address, it.port)));
+        assert_eq!(targets, [(None, 8080), (Some([192, 0, 2, 1].into()), 8081)]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use plan::inputs::host::Restriction;
 
-use super::port_rules;
+use super::port_rules::{self, Redirect};
 use super::rule::COMMENT_PREFIX;
 
 const CHAIN: &str = "DOCKER-USER";
@@ -23,8 +23,8 @@ pub struct UserRules {
     pub restrictions: Vec<Restriction>,
     /// The ports that the host forwards only for another interface than Weft's.
     pub forwarded_ports: Vec<RangeInclusive<u16>>,
-    /// The ports that get a conntrack helper.
-    pub helped_ports: Vec<RangeInclusive<u16>>,
+    /// The NAT rules that lead to one port.
+    pub redirects: Vec<Redirect>,
     /// Whether kube-proxy has rules too.
     pub has_kube_proxy: bool,
     /// Whether the rules in `INPUT` keep IPv6 clients from a published port.
@@ -120,22 +120,22 @@ impl UserRules {
         }
 
         // A rule that names the interface shows that the operator has taken care of its ports.
-        if self.rules_for(interface).next().is_none() {
-            let rule =
-                self.restriction(|rule| has_any(rule, &[" -o docker", " -o br-", "DNAT"]))?;
-            return Some(format!(
-                "`{rule}` applies only behind a bridge or DNAT. Add a rule with `-o {interface}` to {CHAIN}, \
-                 or `-o {interface} -j RETURN` to leave such ports open"
-            ));
+        if self.rules_for(interface).next().is_some() {
+            return None;
         }
 
-        let kept = self.ports_of(interface).into_iter().next()?;
-        let is_general = |rule: &str| !rule.contains(" -o ") && rule.contains(" --dport");
-        let rule = self.restriction(is_general)?;
+        let rule = self.restriction(|rule| has_any(rule, &[" -o docker", " -o br-"]))?;
         Some(format!(
-            "`{rule}` sees the published port instead of the container's for {kept}, because a rule with \
-             `-o {interface}` names that. Use `-m conntrack --ctorigdstport` in the latter"
+            "`{rule}` applies only behind a bridge. Add a rule with `-o {interface}` to {CHAIN}, \
+             or `-o {interface} -j RETURN` to leave such ports open"
         ))
+    }
+
+    /// Returns a rule for `interface` that names a `published` port, although it sees only the `target` port.
+    pub fn missing(&self, interface: &str, published: u16, target: u16) -> Option<&str> {
+        let names = |rule, port| port_rules::destination_ports(rule).any(|it| it.contains(&port));
+        let mut restrictions = self.rules_for(interface).filter(|rule| is_restriction(rule));
+        restrictions.find(|rule| names(rule, published) && !names(rule, target))
     }
 
     fn restriction(&self, matches: impl Fn(&str) -> bool) -> Option<&str> {
@@ -149,17 +149,6 @@ impl UserRules {
             let mut later = family.lines().skip_while(|rule| *rule != end);
             later.find(|rule| rule.starts_with(&own) && is_restriction(rule))
         })
-    }
-
-    /// Returns the destination ports and ranges in the rules for `interface`, in nft syntax. Up to
-    /// release 0.1.2, such a rule was the way to restrict a published port.
-    pub fn ports_of(&self, interface: &str) -> Vec<String> {
-        let lists = self.rules_for(interface).filter_map(|rule| {
-            rule.split(' ').skip_while(|word| !["--dport", "--dports"].contains(word)).nth(1)
-        });
-        let is_range = |ports: &&str| ports.splitn(2, ':').all(|port| port.parse::<u16>().is_ok());
-        let ranges = lists.flat_map(|list| list.split(',')).filter(is_range);
-        ranges.map(|ports| ports.replace(':', "-")).collect()
     }
 
     fn rules_for(&self, interface: &str) -> impl Iterator<Item = &str> {
@@ -230,23 +219,19 @@ mod tests {
 
     #[test]
     fn only_the_chains_that_docker_user_calls_count() {
-        let by_status = "-A own -m conntrack --ctstate DNAT -j DROP";
-        assert_eq!(fault(by_status), "");
+        let by_bridge = "-A own -o docker0 -j DROP";
+        assert_eq!(fault(by_bridge), "");
         assert!(
-            fault(&format!("{by_status}\n-A own -j own\n-A DOCKER-USER -j own"))
-                .contains(by_status)
+            fault(&format!("{by_bridge}\n-A own -j own\n-A DOCKER-USER -j own"))
+                .contains(by_bridge)
         );
     }
 
     #[test]
-    fn a_rule_behind_a_return_or_beside_a_kept_port_is_reported() {
+    fn a_rule_behind_a_return_is_reported() {
         let deny = "-A DOCKER-USER -p tcp -m tcp --dport 80 -j DROP";
         assert_eq!(fault(&format!("{deny}\n-A DOCKER-USER -j RETURN")), "");
         assert!(fault(&format!("-A DOCKER-USER -j RETURN\n{deny}")).contains("0.0.0.0/0"));
-
-        let kept = "-A DOCKER-USER -o weft0 -p tcp -m tcp --dport 8000:9000 -j DROP";
-        assert_eq!(fault(kept), "");
-        assert!(fault(&format!("{kept}\n{deny}")).contains("8000-9000"));
     }
 
     #[test]
@@ -270,14 +255,13 @@ mod tests {
     }
 
     #[test]
-    fn only_the_ports_of_rules_for_the_interface_are_kept() {
-        let rules = "-A DOCKER-USER -i eth0 -p tcp -m tcp --dport 80 -j DROP\n\
-                     -A DOCKER-USER -o weft0 -p tcp -m tcp --dport 8081 -j DROP\n\
-                     -A DOCKER-USER -o weft0 -p udp -m multiport --dports 53,90:99 -j DROP\n\
-                     -A DOCKER-USER -o weft0 -m comment --comment \"no --dport } here\" -j DROP";
-        assert_eq!(
-            UserRules { text: rules.to_owned(), ..UserRules::default() }.ports_of("weft0"),
-            ["8081", "53", "90-99"]
-        );
+    fn a_rule_for_the_interface_misses_a_published_port_with_another_target() {
+        let text = "-A DOCKER-USER -i eth0 -p tcp -m tcp --dport 79 -j DROP\n\
+                    -A DOCKER-USER -o weft0 -p udp -m multiport --dports 53,90:99 -j DROP";
+        let rules = UserRules { text: text.to_owned(), ..UserRules::default() };
+
+        assert!(rules.missing("weft0", 91, 80).is_some());
+        assert_eq!(rules.missing("weft0", 91, 53), None);
+        assert_eq!(rules.missing("weft0", 79, 80), None);
     }
 }

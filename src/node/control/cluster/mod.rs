@@ -323,7 +323,7 @@ impl ClusterView {
         self.compiled.services = services;
     }
 
-    /// Returns the Service ports and addresses that the host has to steer to the switch.
+    /// Returns the Service ports and addresses that the host serves.
     pub(super) fn exposure(&mut self) -> &mut Exposure {
         self.compiled.service_tables.exposure()
     }

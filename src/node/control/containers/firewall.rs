@@ -9,7 +9,7 @@ use conf::cluster::{ClusterState, PodView};
 use ipam::{Allocation, HostPort, Ipam};
 use kernel::host::docker_config::DockerConfig;
 use kernel::host::iptables::UserRules;
-use plan::inputs::membership::{is_dual_stack, is_internal, network_of};
+use plan::inputs::membership::{is_dual_stack, is_internal};
 use plan::inputs::ports::ProxiedPort;
 use vswitch::service::Protocol;
 
@@ -165,17 +165,31 @@ pub(super) fn missed_ban(rules: &UserRules) -> Option<String> {
     ))
 }
 
-/// Reports a conntrack helper for a published port. The switch translates its flows, so the helper cannot.
-pub(super) fn missed_helper(ipam: &Ipam, rules: &UserRules) -> Option<String> {
-    let of_containers = ipam.iter().filter(|held| network_of(held).is_some());
-    let published = of_containers.flat_map(|held| &held.record.extras.host_ports);
-    let mut ports = published.map(|port| port.host_port);
-    let port = ports.find(|port| rules.helped_ports.iter().any(|range| range.contains(port)))?;
+/// Reports a rule that is meant for a published port, but sees only the container's.
+pub(super) fn missed_port(ipam: &Ipam, rules: &UserRules, interface: &str) -> Option<String> {
+    let mut ports = endpoints(ipam).flat_map(open_ports);
+    let rule = ports.find_map(|it| rules.missing(interface, it.host_port, it.container_port))?;
 
     Some(format!(
-        "the host's conntrack helper does not apply to the published port {port}, so related \
-         connections such as those of passive FTP fail. Publish their ports too, give the server \
-         the host's address, and remove the rule"
+        "the firewall rule `{rule}` sees the container's port instead of the published one. Use \
+         `-m conntrack --ctorigdstport` in it"
+    ))
+}
+
+/// Reports a NAT rule that leads to a published port. The kernel translates a connection only once.
+pub(super) fn missed_redirect(
+    ipam: &Ipam,
+    rules: &UserRules,
+    of_host: &BTreeSet<IpAddr>,
+) -> Option<String> {
+    let is_published = |port| ipam.iter().flat_map(open_ports).any(|it| it.host_port == port);
+    let mut to_host =
+        rules.redirects.iter().filter(|it| it.address.is_none_or(|to| of_host.contains(&to)));
+    let redirect = to_host.find(|it| is_published(it.port))?;
+
+    Some(format!(
+        "the rule `{}` cannot lead to the published port {}. Publish the rule's own port too, and remove it",
+        redirect.rule, redirect.port
     ))
 }
 

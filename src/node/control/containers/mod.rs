@@ -482,7 +482,10 @@ impl Containers<'_> {
             firewall::problem(self.pods.ipam(), self.docker, rules, &self.cx.config, of_host);
         let problem = firewall::missed_bridge(self.pods.ipam(), rules).or(problem);
         let problem = problem.or_else(|| firewall::missed_ban(rules));
-        let problem = problem.or_else(|| firewall::missed_helper(self.pods.ipam(), rules));
+        let problem =
+            problem.or_else(|| firewall::missed_redirect(self.pods.ipam(), rules, of_host));
+        let interface = &self.cx.config.host.interface;
+        let problem = problem.or_else(|| firewall::missed_port(self.pods.ipam(), rules, interface));
         let problem = problem.or_else(|| {
             let state = self.cluster.shared().read();
             firewall::missed_containers(self.pods.ipam(), rules, &state, of_host)

@@ -31,9 +31,9 @@ impl Repaired {
             Self::Part(Part::Interface | Part::DnsDevice) => "interface",
             Self::Part(Part::Routes | Part::Conflicts) => "routes",
             Self::Part(Part::Sysctls | Part::Conntrack) => "sysctls",
-            Self::Part(
-                Part::Table | Part::Neighbors | Part::EndpointView | Part::RefusedClients,
-            ) => "nftables",
+            Self::Part(Part::Table | Part::Neighbors | Part::Support | Part::RefusedClients) => {
+                "nftables"
+            }
             Self::Part(Part::AcceptRules | Part::Firewall) => "iptables",
             Self::PodDevices => "pod_devices",
             Self::FastPath => "fast_path",

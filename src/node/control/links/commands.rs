@@ -15,7 +15,7 @@ use cni::link::Netlink;
 use ipnetwork::IpNetwork;
 use overlay::alias::is_alias;
 use overlay::entries::Entry;
-use plan::outputs::ruleset::steering;
+use plan::outputs::ruleset::detour;
 
 use super::Links;
 use crate::control::context::now_unix_s;
@@ -262,7 +262,7 @@ impl Links<'_> {
             .chain(self.host.subnets().iter().map(|subnet| &subnet.address))
             .copied()
             .chain(routed)
-            .chain(steering::ranges())
+            .chain(detour::substitutes())
             .chain(links.clone().flat_map(Link::local_ranges))
             .chain(hosts.map(IpNetwork::from));
         Ok(Taken {

@@ -232,6 +232,7 @@ impl View<'_> {
     pub(super) fn counters(&self) -> CountersReport {
         let mut totals = self.engine.counters().sum();
         self.cx.read_fast_path(|fast_path| fast_path.add_totals(&mut totals));
+        self.host.add_refusals(&mut totals);
         let dropped =
             Reason::ALL.iter().map(|reason| (reason.to_string(), totals.dropped(*reason)));
         CountersReport {

@@ -9,6 +9,7 @@ use api::services::{
     EndpointStatus, FlowStatus, FlowsQuery, FlowsReport, ServicePortStatus, ServiceStatus,
 };
 use conf::cluster::{ClusterState, Protocol, ServiceView};
+use kernel::host::conntrack;
 use plan::compile::endpoints::port_name;
 use plan::compile::policies::protocol_of;
 use plan::explain::why_no_endpoints;
@@ -29,6 +30,8 @@ pub struct ServiceViews {
     cluster: SharedCluster,
     flows: Arc<FlowTable>,
     tables: Arc<Tables>,
+    /// Whether the network has frontends on the host.
+    is_primary: bool,
 }
 
 impl View<'_> {
@@ -38,6 +41,7 @@ impl View<'_> {
             cluster: self.cluster.shared().clone(),
             flows: Arc::clone(self.engine.flows()),
             tables: self.engine.tables(),
+            is_primary: !self.cx.config.secondary,
         }
     }
 }
@@ -52,7 +56,7 @@ impl ServiceViews {
     /// Returns the endpoints of all Services, in Service order.
     pub fn endpoints(&self) -> Vec<EndpointStatus> {
         let mut flows: HashMap<(service::Protocol, (IpAddr, u16)), u32> = HashMap::new();
-        for flow in self.flows.view(Instant::now(), usize::MAX, is_translated) {
+        for flow in self.view(usize::MAX, is_translated) {
             if let Some(protocol) = flow.protocol.service() {
                 *flows.entry((protocol, flow.endpoint)).or_default() += 1;
             }
@@ -82,7 +86,7 @@ impl ServiceViews {
                 })
         };
         let max = max.unwrap_or(FLOWS_MAX).min(FLOWS_MAX);
-        let mut found = self.flows.view(Instant::now(), max + 1, is_wanted);
+        let mut found = self.view(max + 1, is_wanted);
         let more = found.len() > max;
         found.truncate(max);
         let pod = |address: IpAddr| pod_at(&state, address).map(|pod| pod.id.to_string());
@@ -110,6 +114,39 @@ impl ServiceViews {
             more,
             used: self.flows.len(),
             capacity: self.flows.capacity(),
+        })
+    }
+
+    /// Returns up to `max` flows of the switch and of the host's frontends. A connection that both track appears once.
+    fn view(&self, max: usize, is_wanted: impl Fn(&FlowView) -> bool) -> Vec<FlowView> {
+        let of_host = self.flows_of_host().into_iter();
+        let mut of_host: HashMap<_, _> =
+            of_host.map(|flow| ((flow.protocol, flow.seen_as, flow.endpoint), flow)).collect();
+
+        let key = |flow: &FlowView| (flow.protocol, flow.client, flow.frontend);
+        let is_listed = |flow: &FlowView| is_wanted(of_host.get(&key(flow)).unwrap_or(flow));
+        let mut flows = self.flows.view(Instant::now(), max, is_listed);
+
+        for flow in &mut flows {
+            if let Some(FlowView { client, frontend, service, .. }) = of_host.remove(&key(flow)) {
+                *flow = FlowView { client, frontend, service, ..*flow };
+            }
+        }
+
+        flows.extend(of_host.into_values().filter(is_wanted));
+        flows.truncate(max);
+        flows
+    }
+
+    fn flows_of_host(&self) -> Vec<FlowView> {
+        let services = self.tables.services();
+        if !self.is_primary || !services.services().any(service::Service::is_exposed) {
+            return Vec::new();
+        }
+
+        conntrack::frontends::flows(services).unwrap_or_else(|error| {
+            tracing::warn!("cannot list the connections to this host's frontends: {error}");
+            Vec::new()
         })
     }
 }

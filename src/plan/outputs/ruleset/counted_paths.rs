@@ -5,7 +5,6 @@
 //! firewall's rules and also covers legacy iptables.
 
 use super::stage::{self, Hook};
-use super::steering::FROM_SWITCH;
 use super::{Builder, Edge, Ip, Rule, TO_HOST, when};
 
 /// A kind of traffic through one netfilter hook.
@@ -17,15 +16,15 @@ pub struct Path {
     pub hook: Hook,
     /// `None` for both.
     family: Option<Ip>,
-    /// Alternative conditions, in which `WEFT` stands for the name of Weft's interface. In `prerouting` and
-    /// `input`, they see only the packets from it.
+    /// Alternative conditions, in which `WEFT` stands for the name of Weft's interface. In `input`, they
+    /// see only the packets from it.
     matches: &'static [&'static str],
     /// What the status calls it.
     pub description: &'static str,
 }
 
 /// The first match counts. The families have separate firewalls, so one's traffic must not hide the other's drops.
-pub const PATHS: [Path; 14] = [
+pub const PATHS: [Path; 12] = [
     Path {
         name: "egress6",
         hook: Hook::Forward,
@@ -89,7 +88,8 @@ pub const PATHS: [Path; 14] = [
         name: LOCAL,
         hook: Hook::Output,
         family: None,
-        matches: &["oifname WEFT"],
+        // After routing, the kernel's own neighbor discovery seems to have arrived on that interface.
+        matches: &["oifname WEFT meta l4proto { tcp, udp, icmp }"],
         description: "packets from this node to pods",
     },
     Path {
@@ -107,31 +107,16 @@ pub const PATHS: [Path; 14] = [
         description: "the replies to pods, because a NOTRACK rule keeps their connections from being masqueraded",
     },
     Path {
-        name: ALL_OF_PODS,
+        name: "pods",
         hook: Hook::Prerouting,
         family: None,
-        matches: &["meta l4proto { tcp, udp }"],
+        matches: &["iifname WEFT meta l4proto { tcp, udp }"],
         description: "all packets from pods",
-    },
-    // These replies have a source address that is not routed to Weft's interface.
-    Path {
-        name: "sources4",
-        hook: Hook::Prerouting,
-        family: Some(Ip::V4),
-        matches: &["ip saddr @nodes4", "ip saddr . meta l4proto . th sport @ports4"],
-        description: "replies of IPv4 NodePorts and external IPs, as an rpfilter rule does",
-    },
-    Path {
-        name: "sources6",
-        hook: Hook::Prerouting,
-        family: Some(Ip::V6),
-        matches: &["ip6 saddr @nodes6", "ip6 saddr . meta l4proto . th sport @ports6"],
-        description: "replies of IPv6 NodePorts and external IPs, as an rpfilter rule does",
     },
 ];
 
-/// The only path that overlaps others. Those do not have a pod's address as their source.
-const ALL_OF_PODS: &str = "pods";
+/// The chain that sees the switch's packets before any other does.
+pub(super) const FROM_SWITCH: &str = "prerouting_seen";
 
 /// The path of the host's own packets for pods.
 const LOCAL: &str = "local";
@@ -148,22 +133,20 @@ pub(super) const UNTRACKED: &str = "untracked";
 pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>) {
     let seen = |hook| counting(edge, hook, "seen");
     let passed = |hook| counting(edge, hook, "passed");
-    let only_from_switch = || when!("iifname != {}", edge.weft).leave();
 
-    // The other chains see only the packets from the switch anyway.
     rules.chain(FROM_SWITCH).extend(seen(Hook::Prerouting));
-    rules.stage(stage::PREROUTING_PASSED).push(only_from_switch());
     rules.stage(stage::PREROUTING_PASSED).extend(passed(Hook::Prerouting));
 
-    rules.stage(stage::INPUT_SEEN).push(only_from_switch());
+    rules.stage(stage::INPUT_SEEN).push(when!("iifname != {}", edge.weft).leave());
     rules.stage(stage::INPUT_SEEN).extend(seen(Hook::Input));
     rules.chain(TO_HOST).extend(passed(Hook::Input));
 
-    rules.stage(stage::FORWARD_SEEN).extend(seen(Hook::Forward));
-    rules.stage(stage::FORWARD_PASSED).extend(passed(Hook::Forward));
-
     rules.stage(stage::OUTPUT_SEEN).extend(seen(Hook::Output));
-    rules.stage(stage::OUTPUT_PASSED).extend(passed(Hook::Output));
+    rules.stage(stage::LEAVING).push(when!("meta iif 0").goto("output_passed"));
+    rules.chain("output_passed").extend(passed(Hook::Output));
+
+    rules.stage(stage::FORWARD_SEEN).extend(seen(Hook::Forward));
+    rules.stage(stage::LEAVING).extend(passed(Hook::Forward));
 }
 
 /// Returns the rules for the counters of `hook` whose names end with `suffix`.
@@ -179,16 +162,7 @@ fn counting(edge: &Edge<'_>, hook: Hook, suffix: &str) -> Vec<Rule> {
     for path in PATHS.iter().filter(|path| path.hook == hook).filter(is_used) {
         for condition in path.matches {
             let packets = Rule::always().and(condition.replace("WEFT", &edge.weft));
-            let counted = packets.count_as(format!("{}_{suffix}", path.name));
-            if path.name != ALL_OF_PODS {
-                rules.push(counted.leave());
-                continue;
-            }
-
-            rules.push(counted);
-            for range in &edge.host.ranges {
-                rules.push(when!("{} saddr {range}", Ip::of(*range)).leave());
-            }
+            rules.push(packets.count_as(format!("{}_{suffix}", path.name)).leave());
         }
     }
     rules

@@ -1,19 +1,25 @@
-//! The nftables chains that send to the switch what the host would route to another node unencrypted:
+//! The nftables chains that send to the switch what the host would route to another node beside the tunnel:
+//!
+//! - a packet for a frontend whose endpoint is that node's host;
+//!
+//! and with required encryption:
 //!
 //! - a pod's packet that a DNAT rule of the host has directed to that node;
 //! - the host's own packet for a NodePort or host port of that node, which a pod answers;
 //! - the host's own packet for a kubelet behind NAT, which it has no other way to reach.
 //!
-//! As with [`steering`], the packet has a substitute destination while it is routed.
+//! The packet has a [substitute](substitutes) destination while it is routed.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnetwork::{IpNetwork, Ipv4Network, Ipv6Network};
 
 use super::counted_paths::UNENCRYPTED;
 use super::rule::Verdict;
 use super::site_ports::PROBE_MSS;
 use super::syntax::any_of;
-use super::{Builder, Edge, Ip, Rule, Set, stage, steering, when};
+use super::{Builder, Edge, Ip, Rule, Set, frontends, stage, when};
 use crate::inputs::attributes::HostPortRange;
 use crate::outputs::host::Detour;
 
@@ -23,31 +29,51 @@ pub const TUNNELLED_LABEL: u8 = 120;
 /// The label of a TCP connection whose entry began in its middle, so that its direction means nothing.
 const RESUMED_LABEL: u8 = 121;
 
-/// The label of a connection that may go around the tunnel. [`steering`] has further ones.
+/// The label of a connection to a frontend whose endpoint it reaches through the tunnel.
+const ENDPOINT_LABEL: u8 = 122;
+
+/// The label of a connection that may go around the tunnel.
 pub const DIRECT_LABEL: u8 = 124;
 
-pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>) {
-    if edge.host.encrypted_beyond.is_none() {
-        return;
-    }
+/// Returns the prefixes that the host has to route to the switch. Their first addresses are the substitutes.
+/// They are reserved (RFC 1112 §4, RFC 6666), and never leave the host.
+pub fn substitutes() -> [IpNetwork; 2] {
+    let v4 = Ipv4Network::new(Ipv4Addr::new(240, 119, 0, 0), 31);
+    let v6 = Ipv6Network::new(Ipv6Addr::new(0x100, 0, 0, 0, 0x7765, 0x6674, 0, 0), 127);
+    [v4.expect("31 is a prefix length").into(), v6.expect("127 is a prefix length").into()]
+}
 
+pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>) {
     let detour = &edge.host.detour;
-    for ip in Ip::ALL {
-        end_released(rules, edge, ip);
+    let is_encrypted = edge.host.encrypted_beyond.is_some();
+
+    for substitute in substitutes().map(|prefix| prefix.network()) {
+        let ip = Ip::of(substitute);
+        if is_encrypted {
+            end_released(rules, edge, ip);
+        }
+
+        let Some(gateway) = edge.gateway(ip).filter(|_| edge.support.rewrites) else { continue };
+        let family = Family { edge, detour, ip, gateway, substitute };
+
+        if let Some(endpoints) = &detour.endpoints {
+            family.divert_endpoints(rules, ip.among(endpoints));
+        }
 
         let tunnelled = ip.among(&detour.tunnelled);
-        let Some(gateway) = edge.gateway(ip).filter(|_| !tunnelled.is_empty()) else { continue };
-        rules.declare(
-            Set::new(format!("tunnelled_{ip}"), ip.address_type()).with_prefixes(tunnelled),
-        );
+        let has_tunnelled = is_encrypted && !tunnelled.is_empty();
+        if has_tunnelled {
+            rules.declare(
+                Set::new(format!("tunnelled_{ip}"), ip.address_type()).with_prefixes(tunnelled),
+            );
+            family.divert_pods(rules);
+            family.divert_host(rules);
+            family.divert_frontends(rules);
+        }
 
-        // Steering never allocates the first address of its range.
-        let substitute = steering::range(ip).network();
-        let family = Family { edge, detour, ip, gateway, substitute };
-        family.divert_pods(rules);
-        family.divert_host(rules);
-        family.divert_frontends(rules);
-        family.restore(rules);
+        if detour.endpoints.is_some() || has_tunnelled {
+            family.restore(rules);
+        }
     }
 }
 
@@ -127,6 +153,24 @@ impl Family<'_> {
             chain.push(when!("ct label {RESUMED_LABEL} {to_node}").jump(&frontends));
             chain.push(when!("ct label {TUNNELLED_LABEL} {to_node}").then(&self.divert()));
         }
+    }
+
+    /// The other host sends only its replies to the gateway through the tunnel. A connection keeps that
+    /// source, so it also keeps its way when the node comes or goes.
+    fn divert_endpoints(&self, rules: &mut Builder, endpoints: Vec<IpAddr>) {
+        let Self { ip, gateway, edge, .. } = self;
+        let Some(translated) = frontends::translated(edge) else { return };
+
+        let set = format!("node_endpoints_{ip}");
+        rules.declare(Set::new(&set, ip.address_type()).with(endpoints));
+
+        let first = translated.and(format!("ct status & confirmed == 0 {ip} daddr @{set}"));
+        let request = when!("ct label {ENDPOINT_LABEL} ct direction original");
+        for stage in [stage::DETOUR, stage::HOST_DETOUR] {
+            rules.stage(stage).push(first.clone().label(ENDPOINT_LABEL));
+            rules.stage(stage).push(request.clone().then(&self.divert()));
+        }
+        rules.stage(stage::HOST_DETOUR_SOURCE).push(request.run(format!("snat {ip} to {gateway}")));
     }
 
     /// Returns the rules for the host's packets that have nothing to hide, and would miss their purpose in the tunnel.

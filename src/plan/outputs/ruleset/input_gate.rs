@@ -2,10 +2,10 @@
 //!
 //! On a bridge, those chains protect the ports that Docker's proxy serves. Unlike
 //! iptables rules, they cannot be copied. So a client's first packet is
-//! not steered. If it passes the input hook, the client is admitted and the packet is dropped. The client
+//! not translated. If it passes the input hook, the client is admitted and the packet is dropped. The client
 //! then repeats it.
 
-use super::steering::{DIVERT, DIVERT_REDIRECTED};
+use super::frontends::LOOKUP;
 use super::{Builder, Edge, Edit, Ip, Set, stage, when, word};
 use crate::inputs::ports::ProxiedPort;
 
@@ -33,10 +33,8 @@ pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>) {
         let admit = format!("add @admitted_{ip} {{ {client} }}");
         rules.stage(stage::ADMIT).push(first.clone().run(admit).drop());
 
-        let unsteered = first.and(format!("{client} != @admitted_{ip}")).accept();
-        for chain in [DIVERT, DIVERT_REDIRECTED] {
-            rules.chain(chain).push(unsteered.clone());
-        }
+        let unknown = first.and(format!("{client} != @admitted_{ip}"));
+        rules.chain(LOOKUP).push(unknown.accept());
     }
 }
 

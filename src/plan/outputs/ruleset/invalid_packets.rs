@@ -1,5 +1,5 @@
 //! nftables rules for packets that conntrack marks as invalid, such as TCP segments outside the
-//! window. The kernel does not masquerade them in either direction.
+//! window. The kernel does not translate them in either direction.
 //!
 //! An outgoing one would leave with the pod's address, so it is dropped. An incoming one is
 //! delivered to the node, which has no socket for it and would reset the pod's connection. That
@@ -12,6 +12,9 @@ use super::{Builder, Edge, Ip, masquerade, stage, when};
 
 pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>) {
     let Edge { host, weft, .. } = edge;
+    let reset = when!("ct state invalid tcp flags rst oifname != {{ \"lo\", {weft} }}");
+    rules.stage(stage::OUTPUT_SEEN).push(reset.drop());
+
     if host.masqueraded.is_empty() {
         return;
     }
@@ -29,7 +32,4 @@ pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>) {
             of_pods().and("tcp flags == syn").count_as(format!("{UNTRACKED}_seen")),
         ]);
     }
-
-    let reset = when!("ct state invalid tcp flags rst oifname != {{ \"lo\", {weft} }}");
-    rules.stage(stage::OUTPUT_SEEN).push(reset.drop());
 }

@@ -8,8 +8,8 @@ mod confined;
 pub mod counted_paths;
 pub mod detour;
 pub mod egress;
-pub mod endpoint_view;
 pub mod floating;
+pub mod frontends;
 mod guest_ports;
 pub mod input_gate;
 mod invalid_packets;
@@ -23,7 +23,6 @@ mod nat;
 pub mod neighbor_guard;
 mod new_addresses;
 pub mod new_bridges;
-mod other_loopbacks;
 mod plaintext_guard;
 pub mod refusals;
 mod rule;
@@ -32,12 +31,11 @@ mod set;
 pub mod site_ports;
 pub mod source_validation;
 pub mod stage;
-pub mod steering;
 mod subnet_members;
 mod syntax;
 mod table;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 mod text;
 pub mod transit;
 mod tunnel_guard;
@@ -45,9 +43,8 @@ mod unpublished;
 mod untracked;
 mod unused_addresses;
 
-use self::endpoint_view::EndpointView;
+use self::frontends::Frontends;
 use self::rule::when;
-use self::steering::SteeringRules;
 use self::table::Builder;
 use self::transit::Transit;
 use super::host::{Table, TableHost};
@@ -58,19 +55,18 @@ pub use self::set::{Edit, Set, Verb};
 pub use self::syntax::{Ip, word};
 pub use self::table::{Chain, Ruleset};
 
-/// The chain for the switch's packets to the host itself. It runs after the host's filter rules, which
-/// commonly drop loopback addresses on other interfaces.
+/// The chain for the switch's packets to the host itself. It runs after the host's filter rules.
 const TO_HOST: &str = "own_in";
 
 /// What a table has besides the planned [`Table`].
 #[derive(Debug, Clone, Copy)]
 pub struct Contents<'a> {
     /// The ports and addresses of Services.
-    pub steering: &'a SteeringRules,
+    pub frontends: &'a Frontends,
+    /// Whether their endpoints stay as the previous daemon has left them.
+    pub inherits_endpoints: bool,
     /// The egress addresses.
     pub egress: &'a EgressRules,
-    /// Where the steered ports lead.
-    pub endpoints: &'a EndpointView,
     /// What the host must not route.
     pub transit: &'a Transit,
     /// How the names of the pods' host devices begin.
@@ -88,8 +84,6 @@ pub struct Support {
     pub udp_replies: bool,
     /// Conntrack labels.
     pub conntrack_labels: bool,
-    /// The rules that show endpoints to the firewall.
-    pub endpoint_view: bool,
     /// The `socket` expression.
     pub socket_lookups: bool,
 }
@@ -101,7 +95,6 @@ impl Support {
         source_validation: true,
         udp_replies: true,
         conntrack_labels: true,
-        endpoint_view: true,
         socket_lookups: true,
     };
 }
@@ -130,10 +123,6 @@ impl<'a> Edge<'a> {
     fn gateway(&self, ip: Ip) -> Option<std::net::IpAddr> {
         ip.among(&self.host.gateways).pop()
     }
-
-    fn shows_endpoints(&self) -> bool {
-        self.host.shows_endpoints && self.support.endpoint_view
-    }
 }
 
 impl Ruleset {
@@ -160,17 +149,16 @@ impl Ruleset {
 
 /// The order of the calls is that of the rules in the chains that features share.
 fn add_edge(rules: &mut Builder, edge: &Edge<'_>, contents: Contents<'_>) {
+    input_gate::add(rules, edge);
+    contents.frontends.add(rules, edge, contents.inherits_endpoints);
+
     // A client of a local socket may have the tunnel's port, and tunnel packets leave their stage early.
     local_sockets::add(rules, edge);
     untracked::add(rules, edge.untracked, &edge.host.dns, contents.veth_prefix);
+    accept_from_switch(rules, edge);
 
-    // These decide before steering does, or before it is undone.
+    skip_checked(rules, edge, contents.egress);
     segment_size::add(rules, edge);
-    input_gate::add(rules, edge);
-    endpoint_view::chains::add_restoration(rules, edge);
-    contents.steering.add(rules, edge);
-
-    // The checks need the packets as they are.
     egress::add(rules, edge, contents.egress);
     transit::add(rules, edge, contents.transit);
     unused_addresses::add(rules, edge);
@@ -181,9 +169,7 @@ fn add_edge(rules: &mut Builder, edge: &Edge<'_>, contents: Contents<'_>) {
     new_bridges::add(rules, edge);
 
     // The counters follow the checks, whose drops must not be blamed on a firewall.
-    contents.endpoints.add(rules, edge);
     counted_paths::add(rules, edge);
-    other_loopbacks::add(rules, edge);
     refusals::add(rules, edge);
 
     // With required encryption.
@@ -205,4 +191,22 @@ fn add_edge(rules: &mut Builder, edge: &Edge<'_>, contents: Contents<'_>) {
     linked::add(rules, edge);
     new_addresses::add(rules, edge);
     masquerade::add(rules, edge);
+}
+
+/// Undoes [`vswitch::tables::TablesBuilder::depends_on_host_rules`].
+fn accept_from_switch(rules: &mut Builder, edge: &Edge<'_>) {
+    let from_switch = when!("iifname {}", edge.weft).run("meta pkttype set host");
+    rules.stage(stage::UNTRACKED_IN).push(from_switch.goto(counted_paths::FROM_SWITCH));
+}
+
+/// Lets an open TCP connection with NAT skip the checks that it has passed when it got that. Egress
+/// addresses and the guard for new addresses need every packet.
+fn skip_checked(rules: &mut Builder, edge: &Edge<'_>, egress: &EgressRules) {
+    if !egress.rules.is_empty() || neighbor_guard::tag(edge).is_some() {
+        return;
+    }
+
+    let open = when!("tcp flags & syn == 0 ct state established").accept();
+    let with_nat = frontends::translated(edge).into_iter().chain([when!("ct status snat")]);
+    rules.stage(stage::FORWARD_SEEN).extend(with_nat.map(|packets| packets.then(&open)));
 }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::refusals::AT_SITE;
-use super::{Builder, Edge, Ip, stage, when};
+use super::{Builder, Edge, Ip, Rule, frontends, stage, when};
 use crate::addresses::Nat;
 
 pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>) {
@@ -18,7 +18,9 @@ pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>) {
         count_refusals(rules, public);
     }
     if host.has_alias {
-        translate_own_sources(rules, edge);
+        translate_own_sources(rules, edge, Rule::always());
+    } else if let Some(to_frontend) = frontends::translated(edge).filter(|_| host.is_behind_nat) {
+        translate_own_sources(rules, edge, to_frontend);
     }
 }
 
@@ -34,11 +36,12 @@ fn count_refusals(rules: &mut Builder, public: IpAddr) {
     ]);
 }
 
-/// Gives the host's connections to remote pods a source that all sites know. A socket may be bound to a
+/// Gives the host's `connections` to remote pods a source that all sites know. A socket may be bound to a
 /// private address, which means another machine there.
-fn translate_own_sources(rules: &mut Builder, edge: &Edge<'_>) {
+fn translate_own_sources(rules: &mut Builder, edge: &Edge<'_>, connections: Rule) {
     let Edge { host, weft, .. } = edge;
-    rules.stage(stage::SITE_SOURCES).push(when!("oifname {weft} meta iif 0").jump("own_sources"));
+    let own = connections.and(format!("oifname {weft} meta iif 0"));
+    rules.stage(stage::SITE_SOURCES).push(own.jump("own_sources"));
 
     let chain = rules.chain("own_sources");
     for subnet in &host.subnets {

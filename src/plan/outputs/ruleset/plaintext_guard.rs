@@ -30,12 +30,13 @@ pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>) {
     }
     chain.extend(host.ranges.iter().chain(&host.service_ranges).map(|range| to(range).drop()));
 
-    // Only these maps of `endpoint_view` have the LoadBalancer IPs, and only a statement can test a map.
+    // DNAT has missed the host's packet for a frontend if conntrack has.
     for ip in families {
-        let endpoint = format!("{ip} daddr . meta l4proto . th dport map @frontend_hosts_{ip}");
         let to_frontend =
-            when!("meta iif 0 ct direction original").rewrite(format!("{ip} daddr"), endpoint);
-        chain.push(to_frontend.drop_as(format!("{UNENCRYPTED}_seen")));
+            when!("meta iif 0 {ip} daddr . meta l4proto . th dport @ports{}", ip.version());
+        for request in ["ct direction original", "ct state invalid,untracked"] {
+            chain.push(to_frontend.clone().and(request).drop_as(format!("{UNENCRYPTED}_seen")));
+        }
     }
 
     let closed = &host.closed_ranges;

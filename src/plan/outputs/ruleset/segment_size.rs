@@ -1,11 +1,7 @@
-//! The nftables rules that fit the packets for the switch to the pods' MTU.
+//! The nftables rules that lower the MSS of pods to the MTU of the cluster.
 //!
-//! A socket takes its MTU from the route to the frontend, such as the loopback for the node's own NodePort.
-//! It does not learn that steering sends its packets another way, so the server's MSS has to limit a TCP
-//! socket. The switch fragments a longer datagram.
-//!
-//! A pod may route for a network with a larger MTU, as with Docker in Docker. Its MSS is lowered too, because
-//! many external servers get no ICMP errors.
+//! A pod may route for a network with a larger MTU, as with Docker in Docker. Many external servers get
+//! no ICMP errors. Neither does the host's own socket on a [detour](super::detour).
 
 use super::{Builder, Edge, Ip, TO_HOST, stage, when};
 
@@ -24,7 +20,9 @@ pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>) {
             when!("meta nfproto ipv{}", ip.version()).rewrite("tcp option maxseg size", limit);
 
         let handshake = || when!("tcp flags & syn == syn");
-        rules.chain(TO_HOST).push(handshake().then(&clamp));
+        if host.encrypted_beyond.is_some() {
+            rules.chain(TO_HOST).push(handshake().then(&clamp));
+        }
         rules
             .stage(stage::FORWARD_SEEN)
             .push(handshake().and(format!("iifname {weft}")).then(&clamp));

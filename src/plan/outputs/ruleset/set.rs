@@ -24,9 +24,11 @@ pub(super) enum Contents {
     Prefixes(Vec<String>),
     /// Rules add the elements. Without a `size`, the kernel allows 65,535.
     Learned {
-        timeout: &'static str,
+        timeout: String,
         size: Option<usize>,
     },
+    /// It keeps the elements that it has in the kernel.
+    Inherited,
 }
 
 impl Set {
@@ -52,8 +54,17 @@ impl Set {
         Self { contents: Contents::Prefixes(texts(prefixes)), ..self }
     }
 
-    pub(super) fn learned_for(self, timeout: &'static str) -> Self {
-        Self { contents: Contents::Learned { timeout, size: None }, ..self }
+    pub(super) fn learned_for(self, timeout: impl Into<String>) -> Self {
+        Self { contents: Contents::Learned { timeout: timeout.into(), size: None }, ..self }
+    }
+
+    pub(super) fn inherited(self) -> Self {
+        Self { contents: Contents::Inherited, ..self }
+    }
+
+    /// Whether it keeps the elements that it has in the kernel.
+    pub fn is_inherited(&self) -> bool {
+        self.contents == Contents::Inherited
     }
 
     /// Whether its keys have values.
@@ -76,6 +87,14 @@ pub enum Edit {
     },
     /// Empties this set.
     Flush(String),
+    /// Adds an empty set.
+    AddSet(Set),
+    /// Deletes this set.
+    DeleteSet(String),
+    /// Adds this chain, unless it exists.
+    AddChain(String),
+    /// Deletes this empty chain.
+    DeleteChain(String),
     /// Replaces the rules of a chain.
     Rules {
         /// The chain.
@@ -97,11 +116,15 @@ pub enum Verb {
 }
 
 impl Edit {
-    /// Returns the set that it concerns.
+    /// Returns the set whose elements it concerns.
     pub fn set(&self) -> Option<&str> {
         match self {
             Self::Elements { set, .. } | Self::Flush(set) => Some(set),
-            Self::Rules { .. } => None,
+            Self::AddSet(_)
+            | Self::DeleteSet(_)
+            | Self::AddChain(_)
+            | Self::DeleteChain(_)
+            | Self::Rules { .. } => None,
         }
     }
 }

@@ -18,7 +18,7 @@ pub const SET: &str = "site_ports";
 pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>) {
     let Some(public) = edge.host.assumed_address else { return };
 
-    let contents = Contents::Learned { timeout: "10m", size: Some(PORTS_MAX) };
+    let contents = Contents::Learned { timeout: "10m".to_owned(), size: Some(PORTS_MAX) };
     rules.declare(Set { contents, ..Set::new(SET, "inet_service") });
 
     let of_pods = when!("iifname {} {} daddr {public}", edge.weft, Ip::of(public));

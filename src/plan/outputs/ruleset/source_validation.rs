@@ -43,7 +43,7 @@ pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>) {
 
     if host.has_fast_path {
         let tag = format!("meta priority set {:x}:0", VALIDATED >> 16);
-        rules.stage(stage::VALIDATED).push(when!("oifname {weft}").run(tag));
+        rules.stage(stage::LEAVING).push(when!("oifname {weft}").run(tag));
     }
 }
 

@@ -24,24 +24,20 @@ pub(super) const MEMBERS_REDIRECTED: Stage = filter("members_redirected", Prerou
 pub(super) const SITE_PORTS: Stage = filter("site_ports", Prerouting, RAW);
 /// Shows members' addresses to the routing rules.
 pub(super) const MEMBERS_ROUTED: Stage = filter("members_routed", Prerouting, -199);
-/// Steers Service ports to the switch. As with kube-proxy, the host's `mangle` rules come first.
-pub(super) const SERVICES_IN: Stage = filter("services_in", Prerouting, -101);
+/// Leads from frontends to endpoints, before the DNAT of other programs. Those may be kube-proxy's former rules.
+pub(super) const FRONTENDS_IN: Stage = nat("frontends_in", Prerouting, -110);
 /// Stands in for the NAT gateway.
 pub(super) const PUBLIC_ADDRESS: Stage = nat("public_address", Prerouting, -99);
 /// Leads the tunnel and gossip from a second address to the underlay address.
 pub(super) const FLOATING: Stage = nat("floating", Prerouting, -98);
+/// Replaces [`FRONTENDS_IN`] without Kubernetes, where the host's DNAT may precede it as it may Docker's.
+pub(super) const LATE_FRONTENDS_IN: Stage = nat("late_frontends_in", Prerouting, -95);
 /// Leads from a container network's gateway to the host.
 pub(super) const TO_GATEWAY: Stage = nat("to_gateway", Prerouting, -90);
-/// Shows the endpoint in a connection's first packet.
-pub(super) const SHOW_FIRST: Stage = filter("show_first", Prerouting, -99);
-/// Steers the packets that the host's DNAT has changed.
-pub(super) const REDIRECTED_IN: Stage = filter("redirected_in", Prerouting, -98);
-/// Sends a pod's packet to the switch if the host's DNAT has directed it to another node.
+/// Sends a packet to the switch if DNAT has directed it to another node.
 pub(super) const DETOUR: Stage = filter("detour", Prerouting, -90);
-/// Restores the frontend for routing, and counts what the firewall has passed.
+/// Makes the replies to loopback addresses routable, and counts what the firewall has passed.
 pub(super) const PREROUTING_PASSED: Stage = filter("prerouting_passed", Prerouting, LAST);
-/// Shows members' addresses to the routing rules in replies from published ports.
-pub(super) const MEMBERS_REPLIES: Stage = filter("members_replies", Prerouting, LAST + 1);
 
 // To the host.
 
@@ -76,35 +72,27 @@ pub(super) const MEMBERS_CHECKED: Stage = filter("members_checked", Forward, -36
 pub(super) const MEMBERS_CLOSED: Stage = filter("members_closed", Forward, -352);
 /// Drops packets before they are counted, so that no firewall is blamed.
 pub(super) const FORWARD_CHECKS: Stage = filter("forward_checks", Forward, -351);
-/// Has Weft's other checks. Then it shows endpoints, and counts what the firewall is about to see.
+/// Has Weft's other checks. Then it counts what the firewall is about to see.
 pub(super) const FORWARD_SEEN: Stage = filter("forward_seen", Forward, -350);
 /// Shows members' addresses to the firewall.
 pub(super) const MEMBERS_SHOWN: Stage = filter("members_shown", Forward, -340);
 /// Keeps the packets for nodes on the VPN.
 pub(super) const TUNNEL_FORWARD: Stage = filter("tunnel_forward", Forward, RAW);
 /// Restores members' pod addresses.
-pub(super) const MEMBERS_RESTORED: Stage = filter("members_restored", Forward, LAST - 1);
-/// Counts what the firewall has passed.
-pub(super) const FORWARD_PASSED: Stage = filter("forward_passed", Forward, LAST);
+pub(super) const MEMBERS_RESTORED: Stage = filter("members_restored", Forward, LAST);
 
 // From the host.
 
 /// Adapts the answers of local sockets, and exempts the tunnel and DNS from conntrack.
 pub(super) const FIRST_OUT: Stage = filter("first_out", Output, RAW - 10);
-/// Drops invalid resets, and counts what the firewall is about to see.
+/// Makes the packets from loopback addresses routable, drops invalid resets, and counts what the firewall is about to see.
 pub(super) const OUTPUT_SEEN: Stage = filter("output_seen", Output, -199);
-/// Steers Service ports to the switch.
-pub(super) const SERVICES_OUT: Stage = route("services_out", Output, -101);
-/// Leads from further loopback addresses to host ports.
-pub(super) const LOOPBACK_PORTS: Stage = nat("loopback_ports", Output, -100);
+/// Leads from frontends to endpoints.
+pub(super) const FRONTENDS_OUT: Stage = nat("frontends_out", Output, -110);
 /// Leads from members' addresses to their pod addresses.
 pub(super) const TO_MEMBERS: Stage = nat("to_members", Output, -90);
-/// Shows endpoints to the firewall.
-pub(super) const SHOW_OWN: Stage = filter("show_own", Output, -99);
 /// Rejects the packets for an address in a subnet that no member has.
 pub(super) const NO_MEMBER: Stage = filter("no_member", Output, -98);
-/// Steers the packets that the host's DNAT has changed.
-pub(super) const REDIRECTED_OUT: Stage = route("redirected_out", Output, -98);
 /// Shows members' addresses to the firewall.
 pub(super) const MEMBERS_SHOWN_OUT: Stage = filter("members_shown_out", Output, -10);
 /// Counts the host's refusals at the public address of its site.
@@ -113,24 +101,23 @@ pub(super) const PUBLIC_REFUSALS: Stage = filter("public_refusals", Output, 0);
 pub(super) const MEMBERS_RESTORED_OUT: Stage = filter("members_restored_out", Output, 99);
 /// Sends the packets for other nodes' ports to the switch. The firewall has seen their real destination.
 pub const HOST_DETOUR: Stage = route("host_detour", Output, 200);
-/// Counts what the firewall has passed.
-pub(super) const OUTPUT_PASSED: Stage = filter("output_passed", Output, LAST);
 
 // After routing.
 
-/// Restores frontends and steered destinations.
-pub(super) const SERVICES_BACK: Stage = filter("services_back", Postrouting, RAW);
 /// Drops tunnel packets that would leave beside the VPN.
 pub(super) const TUNNEL_POSTROUTING: Stage = filter("tunnel_postrouting", Postrouting, RAW);
 /// Ends the encrypted connections to an address that no node has any more.
 pub(super) const TO_RELEASED: Stage = filter("to_released", Postrouting, -150);
+/// Tells the fast path that sources are checked, and counts what the firewall has passed. It follows the
+/// host's traffic classification, which sets priorities too.
+pub(super) const LEAVING: Stage = filter("leaving", Postrouting, 90);
 /// Applies egress addresses, at the earliest priority of NAT. The host's masquerading would choose another.
 pub(super) const EGRESS_SOURCE: Stage = nat("egress_source", Postrouting, -199);
 /// Gives diverted packets a source that other nodes accept from the tunnel.
 pub(super) const HOST_DETOUR_SOURCE: Stage = nat("host_detour_source", Postrouting, 80);
 /// Translates the sources that other sites would mistake.
 pub(super) const SITE_SOURCES: Stage = nat("site_sources", Postrouting, 85);
-/// Keeps the source of forwarded packets from another program's masquerading.
+/// Decides on the source of translated connections, and keeps forwarded packets from another program's masquerading.
 pub(super) const FORWARDED: Stage = nat("forwarded", Postrouting, 90);
 /// Shows members' addresses to the host's SNAT rules.
 pub(super) const MEMBERS_BEFORE_SNAT: Stage = nat("members_before_snat", Postrouting, 99);
@@ -146,8 +133,6 @@ pub(super) const HOST_DETOUR_BACK: Stage = filter("host_detour_back", Postroutin
 pub(super) const OWN_PORTS: Stage = filter("own_ports", Postrouting, 105);
 /// Restores members' pod addresses in the firewall's rejections.
 pub(super) const MEMBERS_LEAVING: Stage = filter("members_leaving", Postrouting, 200);
-/// Tells the fast path that sources are checked. It comes last, because the host's traffic classification sets priorities too.
-pub(super) const VALIDATED: Stage = filter("validated", Postrouting, LAST);
 
 // On a device.
 

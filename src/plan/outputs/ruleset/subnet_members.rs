@@ -30,7 +30,6 @@ pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>, egress: &EgressRules) {
         }
         translate(rules, edge, ip, &subnets);
         serve_gateways(rules, edge, ip, &views);
-        route_replies(rules, edge, ip);
     }
 
     if !families.is_empty() {
@@ -66,39 +65,14 @@ fn translate(rules: &mut Builder, edge: &Edge<'_>, ip: Ip, subnets: &str) {
     ]);
 }
 
-/// Published ports have been steered before.
+/// The DNAT for published ports comes first.
 fn serve_gateways(rules: &mut Builder, edge: &Edge<'_>, ip: Ip, views: &[&HostView]) {
     let Some(routers) = any_of(views.iter().filter_map(|view| view.gateway)) else { return };
     let Some(own) = edge.gateway(ip) else { return };
     let to_own = when!("{ip} daddr {routers}").run(format!("dnat {ip} to {own}"));
 
-    // Other networks arrive with the gateway's address, and may not be steered yet.
-    let unpublished = when!("{ip} daddr . meta l4proto . th dport != @ports{}", ip.version());
-    rules.stage(stage::TO_GATEWAY).push(unpublished.then(&to_own));
+    rules.stage(stage::TO_GATEWAY).push(to_own.clone());
     rules.stage(stage::TO_MEMBERS).push(to_own);
-}
-
-/// Lets the host's routing rules for members apply to the replies from published ports, which have the host's
-/// address by now. Those of other members keep following the rules for that address.
-fn route_replies(rules: &mut Builder, edge: &Edge<'_>, ip: Ip) {
-    let Edge { host, weft, .. } = edge;
-    let Some(routed) = any_of(ip.among(&host.routed_members)) else { return };
-    let Some(pods) = any_of(ip.among(&host.ranges)).filter(|_| edge.shows_endpoints()) else {
-        return;
-    };
-
-    let chain = format!("member_reply_{ip}");
-    let reply = when!("iifname {weft} ct direction reply ct reply {ip} saddr != {pods}")
-        .and("ct status & dnat == 0 fib daddr type != local");
-    rules.stage(stage::MEMBERS_REPLIES).push(reply.goto(&chain));
-
-    rules.chain(chain).extend([
-        Rule::always().jump("show_saddr"),
-        show(ip, "saddr"),
-        when!("{ip} saddr {routed}").accept(),
-        restore(ip, "saddr"),
-        Rule::always().goto("restore_original"),
-    ]);
 }
 
 /// Shows the local members to the firewall, to routing rules and to the host's programs.

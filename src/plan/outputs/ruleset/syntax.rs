@@ -1,6 +1,7 @@
 //! The words of nft for families, interfaces and lists.
 
 use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
 use vswitch::service::{Family, Protocol};
@@ -40,6 +41,22 @@ impl Ip {
         match self {
             Self::V4 => 4,
             Self::V6 => 6,
+        }
+    }
+
+    /// Returns all of its loopback addresses.
+    pub(super) fn loopback(self) -> &'static str {
+        match self {
+            Self::V4 => "127.0.0.0/8",
+            Self::V6 => "::1",
+        }
+    }
+
+    /// Returns its usual loopback address.
+    pub fn localhost(self) -> IpAddr {
+        match self {
+            Self::V4 => Ipv4Addr::LOCALHOST.into(),
+            Self::V6 => Ipv6Addr::LOCALHOST.into(),
         }
     }
 

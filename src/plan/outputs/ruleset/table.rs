@@ -33,6 +33,8 @@ pub struct Chain {
 pub(super) struct Builder {
     stages: BTreeSet<Stage>,
     chains: BTreeMap<String, Vec<Rule>>,
+    /// The chains that the elements of verdict maps lead to.
+    mapped: BTreeSet<String>,
     sets: BTreeMap<String, Set>,
 }
 
@@ -46,6 +48,12 @@ impl Builder {
     /// Returns the rules of a chain that others lead to.
     pub(super) fn chain(&mut self, name: impl Into<String>) -> &mut Vec<Rule> {
         self.chains.entry(name.into()).or_default()
+    }
+
+    /// Returns the rules of a chain that a verdict map leads to.
+    pub(super) fn mapped_chain(&mut self, name: String) -> &mut Vec<Rule> {
+        self.mapped.insert(name.clone());
+        self.chain(name)
     }
 
     pub(super) fn declare(&mut self, set: Set) {
@@ -67,6 +75,10 @@ impl Builder {
             if !self.chain(stage.name).is_empty() {
                 self.take_reachable(stage.name, Some(stage), &mut chains);
             }
+        }
+
+        for name in std::mem::take(&mut self.mapped) {
+            self.take_reachable(&name, None, &mut chains);
         }
 
         let rules = || chains.iter().flat_map(|chain| &chain.rules);

@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
+
+use vswitch::service::{
+    Algorithm, Endpoint, EndpointState, Family, Frontend, Protocol, ServicePort,
+    ServiceTableBuilder, TrafficPolicy,
+};
 
 use super::transit::Closed;
 use super::*;
 use crate::compile::container_view::HostView;
-use crate::compile::destinations::{Destination, Entrance};
-use crate::compile::exposure::Exposed;
 use crate::testing::{ENCRYPTING, Node, REQUIRE};
-use vswitch::service::{Family, Protocol};
 
 const DUAL_STACK: &str = "lease.ranges = ['10.244.0.0/16', 'fd00:10:244::/56']\n\
                           services.ranges = ['10.96.0.0/12', 'fd00:10:96::/112']";
@@ -20,29 +23,50 @@ fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
+/// Returns a TCP Service whose endpoints are the local pods with these numbers.
+pub(crate) fn node_port(port: u16, pods: &[u8]) -> ServicePort {
+    let endpoint = |pod: &u8| Endpoint {
+        address: [10, 244, 1, *pod].into(),
+        port: 8080,
+        is_local: true,
+        is_near: true,
+        state: EndpointState::Ready,
+    };
+
+    ServicePort {
+        name: format!("default/s{port}:"),
+        family: Family::V4,
+        protocol: Protocol::Tcp,
+        frontends: vec![Frontend::NodePort { port }],
+        endpoints: pods.iter().map(endpoint).collect(),
+        internal_policy: TrafficPolicy::Cluster,
+        external_policy: TrafficPolicy::Cluster,
+        algorithm: Algorithm::Random,
+        affinity: None,
+    }
+}
+
+pub(crate) fn frontends(services: impl IntoIterator<Item = ServicePort>) -> Frontends {
+    let mut table = ServiceTableBuilder::new(Vec::new());
+    table.node_addresses(["192.0.2.1", "127.0.0.1", "::1"].map(ip).into());
+    for service in services {
+        table.set(service).unwrap();
+    }
+
+    Frontends { services: Arc::new(table.build(0)), is_incomplete: false }
+}
+
 /// Returns the table of a node with the fast path and two NodePorts, on a host that is no router.
 fn ruleset(node: &mut Node, support: Support) -> Ruleset {
     node.host.has_fast_path = true;
     let table = node.plan().host.table.clone().unwrap();
 
-    let mut steering = SteeringRules::default();
-    let mut destinations = BTreeMap::new();
-    steering.set_nodes(&[ip("192.0.2.1")]);
-    for (protocol, port) in [(Protocol::Tcp, 30_080), (Protocol::Udp, 30_053)] {
-        steering.update([(Exposed::NodePort(Family::V4, protocol, port), true)]);
-
-        let entrance = Entrance { address: None, family: Family::V4, protocol, port };
-        destinations
-            .insert(entrance, Some(Destination { address: Some(ip("10.244.1.2")), port: 8080 }));
-    }
-
-    let mut endpoints = EndpointView::default();
-    endpoints.begin(destinations, &table.host.as_ref().unwrap().ranges);
+    let of_udp = ServicePort { protocol: Protocol::Udp, ..node_port(30_053, &[2]) };
 
     let contents = Contents {
-        steering: &steering,
+        frontends: &frontends([node_port(30_080, &[2]), of_udp]),
+        inherits_endpoints: false,
         egress: &EgressRules::default(),
-        endpoints: &endpoints,
         transit: &Transit { ipv4: Closed::AllExcept([].into()), ipv6: Closed::None },
         veth_prefix: "weftV",
     };
@@ -112,7 +136,6 @@ fn each_part_that_a_system_may_lack_takes_all_of_its_rules_along() {
         (Support { source_validation: false, ..all }, "fib saddr . iif"),
         (Support { udp_replies: false, ..all }, "udp_to_"),
         (Support { conntrack_labels: false, ..all }, "ct label"),
-        (Support { endpoint_view: false, ..all }, "show_"),
         (Support { socket_lookups: false, ..all }, "socket "),
     ] {
         let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING);
@@ -125,9 +148,9 @@ fn each_part_that_a_system_may_lack_takes_all_of_its_rules_along() {
 fn a_secondary_network_only_exempts_its_ports_from_conntrack() {
     let table = Table { untracked: vec![20_004], guard: None, host: None };
     let contents = Contents {
-        steering: &SteeringRules::default(),
+        frontends: &Frontends::default(),
+        inherits_endpoints: false,
         egress: &EgressRules::default(),
-        endpoints: &EndpointView::default(),
         transit: &Transit::default(),
         veth_prefix: "weftV",
     };

@@ -45,6 +45,7 @@ impl Display for Set {
             write!(f, " flags interval; auto-merge;")?;
         }
         match contents {
+            Contents::Inherited => {}
             Contents::Elements(all) | Contents::Prefixes(all) if all.is_empty() => {}
             Contents::Elements(all) | Contents::Prefixes(all) => {
                 write!(f, " elements = {{ {} }};", all.join(", "))?;
@@ -121,10 +122,18 @@ impl Edit {
                 format!("{verb} element inet {table} {set} {{ {} }}\n", elements.join(", "))
             }
             Self::Flush(set) => format!("flush set inet {table} {set}\n"),
+            Self::AddSet(set) => format!("table inet {table} {{\n{set}}}\n"),
+            Self::DeleteSet(set) => format!("delete set inet {table} {set}\n"),
+            Self::AddChain(chain) => format!("add chain inet {table} {chain}\n"),
+            Self::DeleteChain(chain) => format!("delete chain inet {table} {chain}\n"),
             Self::Rules { chain, rules } => {
-                let additions =
+                let counters = rules.iter().flat_map(Rule::counters);
+                let counters = counters.map(|name| format!("add counter inet {table} {name}\n"));
+                let flush = format!("flush chain inet {table} {chain}\n");
+                let rules =
                     rules.iter().map(|rule| format!("add rule inet {table} {chain} {rule}"));
-                format!("flush chain inet {table} {chain}\n{}", String::from_iter(additions))
+
+                counters.chain([flush]).chain(rules).collect()
             }
         }
     }

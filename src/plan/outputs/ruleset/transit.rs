@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::refusals::TRANSIT;
 use super::syntax::any_interface;
-use super::{Builder, Edge, Ip, Rule, Set, stage, when};
+use super::{Builder, Edge, Ip, Rule, Set, frontends, stage, when};
 
 /// The interfaces whose packets the host would not forward without Weft.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,6 +38,7 @@ pub(super) fn add(rules: &mut Builder, edge: &Edge<'_>, transit: &Transit) {
     }
 
     rules.declare(Set::new("same_link", "ifname . ifname").learned_for("1m"));
+    rules.chain("transit").extend(frontends::translated(edge).map(Rule::leave));
     rules.chain("transit").extend([
         Rule::always().run("update @same_link { iifname . iifname }"),
         when!("iifname . oifname != @same_link").drop_as(TRANSIT),

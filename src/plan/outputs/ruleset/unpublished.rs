@@ -1,7 +1,7 @@
 //! The nftables chain that closes the unpublished ports of containers to other machines.
 //!
-//! Such a machine needs only a route to reach a pod's own address. Published ports and Services have
-//! other destinations at this point.
+//! Such a machine needs only a route to reach a pod's own address. The connections to published ports and Services
+//! have had DNAT.
 
 use super::{Builder, Edge, Ip, stage, when};
 use crate::outputs::unpublished::Unpublished;

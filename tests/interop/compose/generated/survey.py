@@ -20,9 +20,6 @@ OUTSIDE_NAT64 = "64:ff9b::fe"
 IS_DUAL_STACK = Path("dual-stack").exists()
 HAS_PODMAN = Path("podman").exists()
 
-# A host's rule may redirect this much higher port to a published one.
-REDIRECTED = 100
-
 
 @dataclass
 class Container:
@@ -115,8 +112,6 @@ class World:
             host = host_address(server.host)
             published = f"the port of {server.name}"
             add("outside", published, host, server.port)
-            redirected = server.port + REDIRECTED
-            add("outside", f"{published}, redirected", host, redirected, ["tcp"], sees_client=False)
             add(server.host, published, host, server.port, sees_client=False)
             add(server.host, f"{published} on lo", "127.0.0.1", server.port, sees_client=False)
 

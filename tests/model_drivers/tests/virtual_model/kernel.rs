@@ -14,6 +14,7 @@ use plan::outputs::neighbor_guard::NeighborGuard;
 use plan::paths::egress::EgressRules;
 use vswitch::service::Family;
 
+use crate::dnat::{Dnat, Verdict};
 use crate::nat::{Entry, Nat};
 use crate::packet::Packet;
 
@@ -28,6 +29,7 @@ pub(crate) struct Kernel {
     node_port_addresses: Vec<IpAddr>,
     egress: Arc<EgressRules>,
     nat: Nat,
+    dnat: Dnat,
     /// The rules from before a boot, which `weft-guard.service` turns into drops until there is a table.
     saved: Option<Box<Self>>,
 }
@@ -73,6 +75,9 @@ impl Kernel {
         self.guard = plan.host.neighbor_guard.clone().unwrap_or_default();
         self.exposed = compiled.service_tables.exposure().iter().collect();
         self.node_port_addresses = compiled.service_tables.node_addresses().to_vec();
+        if !(plan.tables().is_incomplete() && self.dnat.has_services()) {
+            self.dnat.set_services(&compiled.services);
+        }
 
         let rules = &plan.egress.routes.rules;
         if *rules != self.egress {
@@ -116,15 +121,24 @@ impl Kernel {
 
     /// Returns where the packet leaves and how it looks then, unless it is dropped.
     pub(crate) fn route(&mut self, packet: Packet, origin: Origin) -> Option<(Exit, Packet)> {
-        let packet = match origin {
-            Origin::Wire => self.nat.restore(packet).unwrap_or(packet),
-            Origin::Socket | Origin::Switch => packet,
-        };
+        let restored = self.nat.restore(packet).filter(|_| origin != Origin::Socket);
+        if let Some(reply) = self.dnat.restore(restored.unwrap_or(packet)) {
+            let exit = if self.is_local(reply.to.ip()) { Exit::Socket } else { Exit::Wire };
+            return Some((exit, reply));
+        }
+        let packet = restored.filter(|_| origin == Origin::Wire).unwrap_or(packet);
+
+        if origin != Origin::Switch {
+            match self.dnat.translate(packet, origin == Origin::Socket) {
+                Verdict::NoFrontend => {}
+                Verdict::Translated(translated) => {
+                    return self.route_translated(translated, origin);
+                }
+                Verdict::Refused => return None,
+            }
+        }
         let to = packet.to.ip();
 
-        if origin != Origin::Switch && self.is_steered(&packet) {
-            return Some((Exit::Switch, packet));
-        }
         if self.is_local(to) {
             let is_dropped = origin == Origin::Switch && self.is_for_new_address(&packet);
             return (!is_dropped).then_some((Exit::Socket, packet));
@@ -138,6 +152,30 @@ impl Kernel {
             Origin::Switch => Some((Exit::Wire, self.leave(packet)?)),
             Origin::Wire => None,
         }
+    }
+
+    /// Routes a packet for a frontend to its endpoint.
+    fn route_translated(&mut self, packet: Packet, origin: Origin) -> Option<(Exit, Packet)> {
+        let table = self.table.as_ref()?;
+        let to = packet.to.ip();
+        if self.is_local(to) {
+            return Some((Exit::Socket, packet));
+        }
+
+        let gateway = *table.gateways.iter().find(|own| own.is_ipv4() == to.is_ipv4())?;
+        let is_on_node = table.detour.endpoints.iter().any(|nodes| nodes.contains(&to));
+        let new_source = if self.is_routed_to_switch(to) {
+            let is_unknown = origin == Origin::Socket && table.is_behind_nat;
+            (is_unknown && !covers(&table.subnets, to)).then_some(gateway)
+        } else {
+            Some(if is_on_node { gateway } else { self.link_address(to) })
+        };
+
+        let Some(source) = self.nat.source_of(&packet).or(new_source) else {
+            return Some((Exit::Switch, packet));
+        };
+        let exit = if source == gateway { Exit::Switch } else { Exit::Wire };
+        Some((exit, self.nat.translate(packet, source)))
     }
 
     /// Applies egress addresses and masquerading.
@@ -181,7 +219,7 @@ impl Kernel {
     fn is_guarded(&self, packet: &Packet) -> bool {
         self.saved.as_ref().is_some_and(|saved| {
             saved.is_routed_to_switch(packet.to.ip())
-                || saved.is_steered(packet)
+                || saved.is_for_frontend(packet)
                 || saved.is_detoured(packet)
         })
     }
@@ -205,7 +243,7 @@ impl Kernel {
         self.exposed.contains(&Exposed::NodePort(family, packet.protocol(), packet.to.port()))
     }
 
-    fn is_steered(&self, packet: &Packet) -> bool {
+    fn is_for_frontend(&self, packet: &Packet) -> bool {
         let to = packet.to.ip();
         self.exposed.contains(&Exposed::Port(to, packet.protocol(), packet.to.port()))
             || (self.node_port_addresses.contains(&to) && self.is_node_port(packet))

@@ -11,6 +11,7 @@
 extern crate harness;
 
 mod daemon;
+mod dnat;
 mod driver;
 mod kernel;
 mod link;

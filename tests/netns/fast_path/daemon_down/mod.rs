@@ -526,19 +526,21 @@ fn the_hosts_own_dnat_and_a_local_node_port_keep_working() {
 
     let clients = ["n1-p2", "n2-p1", "n2"];
     let forwarded = SocketAddr::new(node, 9000);
-    let mut open = Vec::from(clients.map(|client| connect(&lab, client, forwarded)));
     for client in clients {
         ask_from(&lab, client, 9000);
     }
+
+    let others = status(&lab, "n1").flows;
+    let mut open = Vec::from(clients.map(|client| connect(&lab, client, forwarded)));
     eventually("the kernel has the connections", || {
         open.iter_mut().for_each(|connection| drop(connection.again().unwrap()));
-        status(&lab, "n1").flows >= open.len()
+        status(&lab, "n1").flows >= others + open.len()
     });
 
     kill(&mut lab, "n1", "n2");
     lab.kill("n2").unwrap();
     for (client, earlier) in clients.into_iter().zip(&mut open) {
-        assert_eq!(ask_from(&lab, client, 9000).seen, earlier.again().unwrap().seen, "{client}");
+        assert_eq!(ask_from(&lab, client, 9000).seen, earlier.again().expect(client).seen);
     }
     open.extend(clients.map(|client| connect(&lab, client, forwarded)));
     assert_eq!(ask_from(&lab, "n2-p1", 30_001).server, "n1-p1");

@@ -6,7 +6,7 @@ pub const DAMAGES: [(&str, &str); 25] = [
     ("nft flush ruleset", "nftables"),
     ("nft flush chain inet weft postrouting", "nftables"),
     ("nft flush set inet weft node_ports4", "nftables"),
-    ("nft insert rule inet weft services_in drop", "nftables"),
+    ("nft insert rule inet weft untracked_in drop", "nftables"),
     ("ip link set weft0 down; ip link set weft0 up", "interface"),
     ("ip link set weft0 down", "interface"),
     ("ip link set weft0 mtu 1000", "interface"),

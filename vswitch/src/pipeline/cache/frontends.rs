@@ -4,10 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnetwork::IpNetwork;
 
-use crate::service::{
-    Class, Decision, Family, Frontend, LOOPBACKS, Service, Target, TrafficPolicy, decide,
-    is_own_address, seen_as,
-};
+use crate::service::{Class, Decision, Family, Frontend, Service, Target, TrafficPolicy, decide};
 use crate::tables::Tables;
 
 /// The clients that Services distinguish.
@@ -103,14 +100,10 @@ pub fn of<'s>(
         let is_vacant =
             |address| tables.services().frontend(address, port, spec.protocol).is_none();
 
-        // The node's own packets for a loopback address arrive with a substitute.
-        let loopback = LOOPBACKS.iter().map(|one| one.address).find(|own| {
-            Family::of(*own) == spec.family && is_own_address(tables, *own) && is_vacant(*own)
-        });
-        for seen in address.or(loopback).into_iter().flat_map(seen_as) {
-            add(Place::Address(seen), seen);
-        }
-        if address.is_some() {
+        if let Some(address) = address {
+            if !address.is_loopback() {
+                add(Place::Address(address), address);
+            }
             continue;
         }
 

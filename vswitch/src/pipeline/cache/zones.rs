@@ -6,7 +6,7 @@ use ipnetwork::IpNetwork;
 
 use super::frontends::{Client, NodePorts};
 use crate::pipeline::switch::sender::is_martian;
-use crate::service::{LOOPBACKS, is_own_address};
+use crate::service::is_own_address;
 use crate::tables::{Route, Tables};
 
 const LINK_LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 0, 0));
@@ -45,9 +45,7 @@ pub fn special(tables: &Tables) -> impl Iterator<Item = (IpNetwork, Option<NodeA
     let martians = MARTIANS.into_iter().filter_map(|(first, len)| IpNetwork::new(first, len).ok());
     let martians =
         martians.filter(|range| !tables.routes_all_link_local() || range.ip() != LINK_LOCAL);
-    let substitutes =
-        LOOPBACKS.into_iter().flat_map(|loopback| [loopback.for_others, loopback.for_itself]);
-    let fixed = martians.chain(substitutes.map(IpNetwork::from)).map(|prefix| (prefix, None));
+    let fixed = martians.map(|prefix| (prefix, None));
     let described = tables.prefixes().chain(tables.services().prefixes()).map(|prefix| {
         let is_single = prefix == prefix.ip().into();
         (prefix, is_single.then(|| describe(tables, prefix.ip())).flatten())

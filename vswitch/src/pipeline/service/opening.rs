@@ -70,16 +70,15 @@ impl Stage<'_> {
                 return Err(drop(Reason::ForeignSource));
             }
             Decision::HandOn => (HANDED_ON, tuple.destination),
-            Decision::Choose(_)
-                if class == Class::Outside
-                    && self.tables.is_unprepared_host(client, tuple.destination, may_be_first) =>
-            {
-                return Err(drop(Reason::Awaited));
-            }
             Decision::Choose(choice) => {
                 (choice.service.id(), self.choose(&choice, tuple).map_err(drop)?)
             }
         };
+        if class == Class::Outside && self.tables.is_unprepared_host(client, endpoint, may_be_first)
+        {
+            return Err(drop(Reason::Awaited));
+        }
+
         // A local pod that is still being attached will need no SNAT.
         let awaits_pod =
             is_for_local_endpoint(&decision) && self.tables.route(endpoint.0) == Route::Nobody;

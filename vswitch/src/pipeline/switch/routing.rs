@@ -40,13 +40,6 @@ fn route_uncommon(tables: &Tables, sender: Sender<'_>, ip: &Ip, route: Route) ->
     const HOST: Egress = Egress::Port(PortIx::HOST);
     match (route, sender) {
         (Route::Port(port), _) => RouteResult::Out(Egress::Port(port)),
-        // The host steers NodePort traffic here. Until Services are loaded, returning it would make
-        // the host reject the connection.
-        (Route::Host, Sender::Port(entry))
-            if entry.kind == PortKind::Host && tables.who_is_awaited() == Awaited::All =>
-        {
-            RouteResult::Nowhere(Reason::Awaited)
-        }
         (Route::Host, _) => RouteResult::Out(HOST),
         (Route::Nobody, _) => route_unassigned(tables, ip.destination),
 

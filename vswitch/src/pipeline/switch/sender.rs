@@ -97,9 +97,9 @@ fn admit_routed(tables: &Tables, entry: &PortEntry, ip: &Ip) -> Result<(), Reaso
 }
 
 /// Whether the packet is a datagram of the host's own that exceeds the MTU of its port. Its socket
-/// has the MTU of the route to a frontend, such as the loopback's, and would not learn a lower one.
+/// has the MTU of the route beside the tunnel, and would not learn a lower one.
 #[cold]
-pub(super) fn is_steered_datagram(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> bool {
+pub(super) fn is_diverted_datagram(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> bool {
     let Sender::Port(port) = sender else { return false };
     sender.is_host()
         && ip.len > usize::from(port.mtu)

@@ -6,8 +6,8 @@ use super::routing::{
     Next, RouteResult, is_hop, packet_len_max, route, route_translated, waits_for_node,
 };
 use super::sender::{
-    Sender, admit, check_link, find_sender, is_for_tunnel, is_group, is_link_local,
-    is_link_local_request, is_steered_datagram, is_tunnel,
+    Sender, admit, check_link, find_sender, is_diverted_datagram, is_for_tunnel, is_group,
+    is_link_local, is_link_local_request, is_tunnel,
 };
 use super::{Round, Switch};
 use crate::flows::{Hit, Tuple};
@@ -303,7 +303,7 @@ impl Switch {
             return Ok(None);
         }
         let may_fragment =
-            !ip.dont_fragment || is_steered_datagram(round.context.tables, sender, ip);
+            !ip.dont_fragment || is_diverted_datagram(round.context.tables, sender, ip);
         if may_fragment && frame.meta.gso.is_none() {
             return Ok(Some(mtu));
         }

@@ -313,35 +313,29 @@ fn a_connection_to_a_node_keeps_its_path_while_that_node_comes_and_goes() {
 #[test]
 fn another_host_waits_for_the_tunnel_to_a_new_frontend() {
     let other = tables_builder().build().peer(PEER).unwrap().underlay.ip().to_string();
-    let reason = |client: &str, to, new: NewFrontends| {
-        let precautions = Precautions { new_frontends: Some(new), ..Precautions::default() };
-        let builder = serving_builder(1, vec![service(Protocol::Tcp, ready(&[B]))]);
-        let tables = built(builder, |it| it.precautions(precautions));
-        Bench::with_tables(tables).reason_for(FROM_HOST, &tcp(FROM_HOST, (client, 1000), to, SYN)).0
+    let reason = |client: &str, pod, new: &[&str]| {
+        let new = new.iter().map(|pod| (ip(pod), 8080).into()).collect();
+        let precautions = Precautions { new_endpoints: Some(new), ..Precautions::default() };
+        let tables = built(serving_builder(1, Vec::new()), |it| it.precautions(precautions));
+        let request = tcp(FROM_HOST, (client, 1000), (pod, 8080), SYN);
+        Bench::with_tables(tables).reason_for(FROM_HOST, &request).0
     };
 
-    let port = NewFrontends { ports: [30080].into(), ..NewFrontends::default() };
-    let address = NewFrontends { addresses: [ip(BALANCER)].into(), ..NewFrontends::default() };
-    for (to, new) in [((NODE, 30080), port), ((BALANCER, 80), address)] {
-        assert_eq!(reason(&other, to, new.clone()), Some(Reason::Awaited));
-        assert_eq!(reason(EXTERNAL, to, new), None);
-        assert_eq!(
-            reason(&other, to, NewFrontends::default()),
-            None,
-            "it may forward for a container"
-        );
+    for pod in [B, REMOTE] {
+        assert_eq!(reason(&other, pod, &[pod]), Some(Reason::Awaited));
+        assert_eq!(reason(EXTERNAL, pod, &[pod]), None);
+        assert_eq!(reason(&other, pod, &[A]), None, "it may forward for a container");
     }
 }
 
 #[test]
 fn another_hosts_connection_does_not_continue_beside_the_tunnel() {
     let other = tables_builder().build().peer(PEER).unwrap().underlay.ip().to_string();
-    let precautions =
-        Precautions { new_frontends: Some(NewFrontends::default()), ..Precautions::default() };
+    let precautions = Precautions { new_endpoints: Some([].into()), ..Precautions::default() };
     let builder = serving_builder(1, vec![service(Protocol::Tcp, ready(&[B]))]);
     let tables = built(builder, |it| it.precautions(precautions));
 
-    let segment = tcp(FROM_HOST, (&other, 1000), (NODE, 30080), ACK);
+    let segment = tcp(FROM_HOST, (&other, 1000), (B, 8080), ACK);
     assert_eq!(Bench::with_tables(tables).reason_for(FROM_HOST, &segment).0, Some(Reason::Awaited));
 }
 
