@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -253,6 +253,23 @@ fn udp(namespace: &Namespace, server: SocketAddr) -> Result<Exchange> {
     }))
 }
 
+/// An external client's exchanges with a NodePort. It may connect again once for each time that `may_end` is set.
+fn external(
+    open: fn(&Namespace, SocketAddr) -> Result<Exchange>,
+    namespace: Namespace,
+    server: SocketAddr,
+    may_end: Arc<AtomicBool>,
+) -> Result<Exchange> {
+    let mut exchange = open(&namespace, server)?;
+    Ok(Box::new(move |sequence| {
+        exchange(sequence).or_else(|error| {
+            ensure!(may_end.swap(false, Ordering::Relaxed), error);
+            exchange = open(&namespace, server)?;
+            exchange(sequence)
+        })
+    }))
+}
+
 /// Lookups of the Service, all of which must return its ClusterIP.
 fn dns(namespace: &Namespace) -> Result<Exchange> {
     const QUERY: &[u8] =
@@ -287,11 +304,14 @@ struct Client {
 pub(crate) struct Traffic {
     clients: Vec<Client>,
     stop: Interrupt,
+    /// For each client of a NodePort, its node and whether its connection may end.
+    external: Vec<(&'static str, Arc<AtomicBool>)>,
 }
 
 impl Traffic {
     pub(crate) fn start(lab: &Lab, scenario: Scenario) -> Result<Self> {
-        let mut traffic = Self { clients: Vec::new(), stop: Interrupt::default() };
+        let mut traffic =
+            Self { clients: Vec::new(), stop: Interrupt::default(), external: Vec::new() };
         let mut paths = Vec::new();
         for node in NODES {
             let client = format!("{node}-p2");
@@ -306,8 +326,7 @@ impl Traffic {
             paths.push((client.clone(), SocketAddr::from((CLUSTER_IP, ALLOWED_PORT))));
             let is_behind_nat = scenario == Scenario::Sites && node != "n1";
             if !is_behind_nat {
-                paths
-                    .push((WORLD.to_owned(), (lab.state().node(node)?.underlay, NODE_PORT).into()));
+                traffic.add_external(lab, node)?;
             }
             traffic.add(format!("DNS from {client}"), dns(&lab.namespace(&client)?)?);
         }
@@ -332,6 +351,26 @@ impl Traffic {
             traffic.add(format!("denied UDP from {client} to {server}"), exchange);
         }
         Ok(traffic)
+    }
+
+    fn add_external(&mut self, lab: &Lab, node: &'static str) -> Result<()> {
+        let server = SocketAddr::new(lab.state().node(node)?.underlay, NODE_PORT);
+        for (protocol, open) in [("TCP", tcp as fn(&Namespace, SocketAddr) -> _), ("UDP", udp)] {
+            let name = format!("{protocol} from {WORLD} to {server}");
+            let may_end = Arc::new(AtomicBool::new(false));
+            let exchange = external(open, lab.namespace(WORLD)?, server, Arc::clone(&may_end));
+
+            self.add(name.clone(), exchange.context(name)?);
+            self.external.push((node, may_end));
+        }
+        Ok(())
+    }
+
+    /// Lets each connection to the NodePort of `node` end once, as the changelog allows when its release changes.
+    pub(crate) fn allow_reset(&self, node: &str) {
+        for (_, may_end) in self.external.iter().filter(|(own, _)| *own == node) {
+            may_end.store(true, Ordering::Relaxed);
+        }
     }
 
     fn add(&mut self, name: String, mut exchange: Exchange) {

@@ -102,7 +102,7 @@ impl Cluster {
                 proxy_upgrade::run(&mut self.lab, released, current, has_gateway)?;
             }
         }
-        println!("no connection was lost: {}", self.traffic.finish()?);
+        println!("no other connection was lost: {}", self.traffic.finish()?);
         Ok(())
     }
 
@@ -178,6 +178,9 @@ impl Cluster {
         println!("{node}: {title}");
         let (state, resumed) = (self.state(node)?, self.flow_files_resumed(node)?);
 
+        if self.running_program(node)? != program {
+            self.traffic.allow_reset(node);
+        }
         let changed = change(self)?;
         eventually(|| {
             let running = self.running_program(node)?;

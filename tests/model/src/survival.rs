@@ -1,7 +1,7 @@
 //! Which open TCP connections a round may end. All others must survive it.
 
 use crate::cluster::Node;
-use crate::operation::Operation;
+use crate::operation::{DaemonEvent, Operation};
 use crate::round::Round;
 use crate::route::{Host, Route, Target};
 use crate::world::World;
@@ -82,6 +82,12 @@ impl Connection {
         match operation {
             Operation::RestartPod(name) if has_pod(name) => Some(Ending::Intended),
             Operation::Reboot(node) if uses(node) => Some(Ending::Intended),
+            // The changelog announces this.
+            Operation::Daemon(node, DaemonEvent::Upgrade)
+                if uses(node) && self.has_dnat_on_host() =>
+            {
+                Some(Ending::Intended)
+            }
             Operation::Damage(node, _) if uses(node) => Some(Ending::Limit(HOST_DAMAGE)),
             Operation::Renumber(node) if uses(node) => Some(Ending::Limit(SOURCE_CHANGE)),
             Operation::MoveAddress(_) if self.route.target == Target::FloatingAddress => {
@@ -104,6 +110,15 @@ impl Connection {
             client.node() == Some(node) && !matches!(self.server, Host::Pod(_) | Host::LinkedPod);
 
         is_end || leaves_here || target.entry_node() == Some(node) || self.is_announced(world)
+    }
+
+    fn has_dnat_on_host(self) -> bool {
+        let Route { client, target, .. } = self.route;
+        matches!(client, Host::Node(_) | Host::External)
+            && matches!(
+                target,
+                Target::NodePort(..) | Target::LoadBalancer(..) | Target::HostPort(_)
+            )
     }
 
     /// Whether the connection passes the node that announces its address, which may be any.
