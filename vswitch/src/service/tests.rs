@@ -202,7 +202,7 @@ fn only_external_traffic_to_remote_pods_gets_snat() {
         (Class::Outside, stranger, "10.244.1.2", Outcome::Pass),
         (Class::Outside, stranger, OTHER_NODE, Outcome::Pass),
         (Class::Outside, stranger, "203.0.113.10", Outcome::Pass),
-        (Class::Outside, OTHER_NODE, pod_elsewhere, Outcome::Pass),
+        (Class::Outside, OTHER_NODE, pod_elsewhere, Outcome::HandOn),
         (Class::Node, NODE, pod_elsewhere, Outcome::Pass),
         (Class::Pod, "10.244.1.2", pod_elsewhere, Outcome::Pass),
         (Class::Peer, pod_elsewhere, "10.244.1.2", Outcome::Pass),
