@@ -183,7 +183,8 @@ impl Parts {
         let mut edits = Vec::from_iter(new_sessions.map(|(_, set)| Edit::AddSet(set.clone())));
 
         let is_changed = |(name, rules): &(&String, &Vec<Rule>)| {
-            before.shared_chains.get(*name).or(before.own_chains.get(*name)) != Some(rules)
+            let former = before.shared_chains.get(*name).or_else(|| before.own_chains.get(*name));
+            former != Some(rules)
         };
         let changed = self.shared_chains.iter().chain(&self.own_chains).filter(is_changed);
         let changed = Vec::from_iter(changed);
