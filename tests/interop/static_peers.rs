@@ -62,7 +62,13 @@ fn pods_reach_a_static_peer_also_after_a_restart() {
 
     // Its source is accepted beside the tunnel only for the host itself.
     let service = "{apiVersion: v1, kind: Service, metadata: {name: s}, spec: {type: NodePort, ports: [{port: 80, nodePort: 30080, protocol: UDP}]}}";
-    fs::write(lab.manifests().join("service.yaml"), service).unwrap();
+    let endpoint = pod(&lab, "n1-p1").addresses[0];
+    let endpoints = format!(
+        "{{apiVersion: v1, kind: Endpoints, metadata: {{name: s}}, \
+         subsets: [{{addresses: [{{ip: {endpoint}}}], ports: [{{port: 80, protocol: UDP}}]}}]}}"
+    );
+    fs::write(lab.manifests().join("service.yaml"), format!("{service}\n---\n{endpoints}"))
+        .unwrap();
     let client = peer.namespace.run(|| UdpSocket::bind("10.244.9.2:0")).unwrap().unwrap();
     eventually("a workload's use of a NodePort is reported", || {
         client.send_to(b"hello", "192.168.77.1:30080").unwrap();
