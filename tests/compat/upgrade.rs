@@ -145,6 +145,9 @@ impl Cluster {
             let (new, admin) =
                 (cluster.take_over(current, &[FAST_PATH])?, cluster.lab.admin("n1")?);
             eventually(|| {
+                // By default, the previous daemon has the fast path too.
+                ensure!(cluster.daemon("n1")? == Pid::from_child(&new), "it has not taken over");
+
                 let status = admin.fast_path()?;
                 ensure!(status.active, "the fast path is inactive: {:?}", status.reason);
                 Ok(())
@@ -236,10 +239,14 @@ impl Cluster {
         Ok(fs::read_to_string(self.lab.log_path(node))?.matches("flows restored").count())
     }
 
-    /// The executable of the process that listens on the node's admin socket.
-    fn running_program(&self, node: &str) -> Result<PathBuf> {
+    /// The process that listens on the node's admin socket.
+    fn daemon(&self, node: &str) -> Result<Pid> {
         let stream = UnixStream::connect(self.lab.admin(node)?.socket())?;
-        let pid = rustix::net::sockopt::socket_peercred(&stream)?.pid;
+        Ok(rustix::net::sockopt::socket_peercred(&stream)?.pid)
+    }
+
+    fn running_program(&self, node: &str) -> Result<PathBuf> {
+        let pid = self.daemon(node)?;
         Ok(fs::read_link(format!("/proc/{}/exe", pid.as_raw_nonzero()))?)
     }
 
