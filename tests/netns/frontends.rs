@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
 use api::services::FlowsQuery;
 use lab::{LabConfig, WORLD};
 
+use crate::common::place::leases;
 use crate::common::service::{Connection, ask, serve, tcp, udp_socket};
 use crate::common::{NFT, TestLab, eventually, require_labs, require_programs, run, within};
 
@@ -81,6 +82,35 @@ fn a_udp_flow_follows_the_endpoints_of_another_node() {
 
     lab.remove_pod(&first).unwrap();
     eventually("the second endpoint answers", || is_served_by(&second));
+    lab.finish();
+}
+
+#[test]
+fn a_node_reaches_its_own_udp_server_at_a_load_balancer_and_at_loopback() {
+    let lab = cluster("host-own", "");
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: own}, \
+        spec: {type: LoadBalancer, ports: [{port: 80, nodePort: 30081, protocol: UDP}]}, \
+        status: {loadBalancer: {ingress: [{ip: 198.51.100.9}]}}}\n---\n\
+        {apiVersion: v1, kind: Endpoints, metadata: {name: own}, \
+        subsets: [{addresses: [{ip: 192.168.77.1}], ports: [{port: 8080, protocol: UDP}]}]}";
+    fs::write(lab.manifests().join("own.yaml"), service).unwrap();
+    serve(&lab, "n1", 8080);
+
+    let host = lab.namespace("n1").unwrap();
+    eventually("the host has the port", || run(&host, "nft list ruleset").contains("198.51.100.9"));
+
+    // The route to an address from a pool gives a client the gateway's address.
+    let gateway = leases(&lab, "n1")[0].iter().nth(1).unwrap();
+    let loopback = Ipv4Addr::LOCALHOST.into();
+
+    for (source, frontend) in [(gateway, "198.51.100.9:80"), (loopback, "127.0.0.1:30081")] {
+        let answer = within(PATIENCE, || {
+            let socket = host.run(|| UdpSocket::bind((source, 0))).unwrap()?;
+            socket.connect(frontend)?;
+            ask(&socket)
+        });
+        assert_eq!(answer.server, "n1");
+    }
     lab.finish();
 }
 

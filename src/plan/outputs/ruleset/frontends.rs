@@ -180,6 +180,14 @@ fn decide_sources(rules: &mut Builder, edge: &Edge<'_>) {
 
     let to_machine = when!("oifname != {{ \"lo\", {} }}", edge.weft);
     rules.chain(SOURCES).extend(source_nat(&to_machine, "masquerade", edge.untracked));
+
+    // A UDP server of this host answers from the address to which it sends. The host's own clients have
+    // the gateway's address if they connect to a load balancer or to a loopback address.
+    for &ip in &edge.families {
+        let Some(gateway) = edge.gateway(ip) else { continue };
+        let to_host = when!("{ip} saddr {gateway} oifname \"lo\"");
+        rules.chain(SOURCES).push(to_host.run(format!("snat {ip} to {ip} daddr")));
+    }
     rules.chain(SOURCES).extend(loopback::sources(edge));
 
     for ip in &edge.families {

@@ -27,11 +27,8 @@ pub(super) fn sources(edge: &Edge<'_>) -> Vec<Rule> {
     let mut rules = Vec::new();
     for &ip in &edge.families {
         let Some(gateway) = stand_in(edge, ip) else { continue };
-        let from_loopback = || when!("ct original {ip} saddr {}", ip.loopback());
-
-        // A UDP server of this host answers from the address to which it sends.
-        rules.push(from_loopback().and("oifname \"lo\"").run(format!("snat {ip} to {ip} daddr")));
-        rules.push(from_loopback().run(format!("snat {ip} to {gateway}")));
+        let from_loopback = when!("ct original {ip} saddr {}", ip.loopback());
+        rules.push(from_loopback.run(format!("snat {ip} to {gateway}")));
     }
     rules
 }
