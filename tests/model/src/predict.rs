@@ -125,8 +125,9 @@ impl World {
     }
 
     pub(crate) fn allows_ingress(&self, route: Route, server: Host) -> bool {
-        // The hosts' rules see an address in the pod range, whichever frontend a client uses.
-        let is_filtered = self.has_firewall && route.client == Host::External;
+        // The hosts' rule names the pod range. As under kube-proxy, it sees the endpoint's own address.
+        let is_machine = matches!(server, Host::Node(_) | Host::External);
+        let is_filtered = self.has_firewall && route.client == Host::External && !is_machine;
         let protocol = route.transport.protocol();
         !is_filtered && self.policies_allow(server, Direction::Ingress, route.client, protocol)
     }
