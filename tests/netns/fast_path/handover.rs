@@ -1,5 +1,6 @@
 //! A handover loses no packet and no lookup. `WEFT_TEST_PODS` sets the number of pods on the node.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::process::Child;
@@ -172,15 +173,24 @@ fn a_connection_to_a_load_balancer_ip_survives() {
 fn a_stopping_daemon_leaves_no_marks_for_the_flows_in_the_kernel() {
     let mut lab = cluster("unmarked", "");
     let (client, to) = (lab.namespace("n1-p1").unwrap(), sticky_service(&lab, &["n2-p1"]));
+    within(PATIENCE, || ask(&udp_socket(&client, to)?));
+
+    // Unanswered datagrams of the set-up stay in the switch, and keep their marks.
+    let marks = array::<u64>(&lab, "n1", "marks_2");
+    let marked = || {
+        let words = marks.iter().map(Result::unwrap).enumerate();
+        BTreeSet::from_iter(words.filter(|(_, word)| *word != 0).map(|(index, _)| index))
+    };
+    let of_set_up = marked();
+
     for _ in 0..20 {
         let socket = udp_socket(&client, to).unwrap();
         within(PATIENCE, || ask(&socket).and_then(|_| ask(&socket)));
     }
-    let marks = array::<u64>(&lab, "n1", "marks_2");
-    let count = || marks.iter().flatten().filter(|word| *word != 0).count();
-    assert!(count() > 0);
+    assert_ne!(&marked() - &of_set_up, BTreeSet::new());
+
     lab.stop("n1").unwrap();
-    assert_eq!(count(), 0);
+    assert_eq!(&marked() - &of_set_up, BTreeSet::new());
     lab.finish();
 }
 
