@@ -1,4 +1,14 @@
 //! CNI plugin tests with the real binary, daemons and namespaces.
+//!
+//! # Limits
+//!
+//! - CHECK in `portmap` 1.1.1 expects rules for both address families, even for a single-stack container.
+//! - As with any plugin, `sbr` on a pod's only interface leaves unbound sockets without a route.
+//! - After a daemon restart, a guest behind a pod's bridge that has been silent for five minutes must send before
+//!   it is reachable.
+//! - The daemon checks one pod's interface per second. As on Docker's own bridge, a Docker container whose
+//!   interface was down does not get its default route back.
+//! - A node has up to 512 pod addresses outside its subnet. Further pods lose connectivity.
 
 // Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]

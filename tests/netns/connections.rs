@@ -1,5 +1,25 @@
 //! Connections that share ports with Services, pass through the host's conntrack, or outlive a pod
 //! or a daemon.
+//!
+//! # Limits
+//!
+//! - After a crash, if the endpoint of a Service connection that the last snapshot lacks sends first, its packet
+//!   reaches the client untranslated. The data path does not wait for storage.
+//! - After a restart, a client whose session affinity names an endpoint on another node waits for up to 30 s until
+//!   that node is heard again.
+//! - If any policy exists, pods do not reach the NodePorts and host ports of a node that is down (`awaited`),
+//!   because SNAT would hide the client.
+//! - A client may use one source port for two flows, one to a Service and one directly to its endpoint. The
+//!   endpoint could not tell them apart, so Weft changes the source port of one. With TCP, it changes the newer
+//!   connection, which repeats its SYN after 10 ms if it goes to the Service, because only the endpoint's reply
+//!   reveals an untracked connection. With UDP, it always changes the direct flow.
+//! - A client outside the pods loses its connection when the Service gives up its LoadBalancer IP, which is then no
+//!   longer announced.
+//! - The host's rules remember 65,535 clients with session affinity per endpoint. Further clients get an endpoint
+//!   by their address.
+//! - A pod's packets for a new LoadBalancer IP, or for another node's new address or port, may get SNAT for a
+//!   second, or for as long as the other node is cut off.
+//! - With a policy for `nodes`, a node's own pods wait a second or two for its new address.
 
 use std::fs;
 use std::io::Read as _;

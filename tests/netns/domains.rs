@@ -1,4 +1,9 @@
 //! Policy rules with domain names, with dnsmasq as the upstream resolver.
+//!
+//! # Limits
+//!
+//! - A pod's first rule with names ends the connections whose lookup was evicted, or was answered by Docker alone,
+//!   because nothing proves their name.
 
 use std::fmt::Write as _;
 use std::fs;

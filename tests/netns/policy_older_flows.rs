@@ -1,4 +1,11 @@
 //! UDP flows that are older than a pod's first policy.
+//!
+//! # Limits
+//!
+//! - Pods without policies are not tracked, so Weft treats the side of an older TCP connection that listens as the
+//!   server.
+//! - Weft records the direction of up to 65,536 UDP flows per node. For other flows, such as TCP behind a
+//!   `weft port add` device, the sender of the first allowed packet counts as the client.
 
 #![allow(clippy::unwrap_used, reason = "only tests are in here")]
 

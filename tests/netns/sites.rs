@@ -1,4 +1,32 @@
 //! Nodes behind the kernel's NAT.
+//!
+//! # Limits
+//!
+//! - A relay's MTU limits its path.
+//! - Two Linux routers on one LAN keep their nodes relayed if neither has a firewall on its public side, because
+//!   each tracks the other's first probe.
+//! - Two sites may use one private address, and nothing shows which machine a pod means. A NodePort's client at
+//!   another site does not match an `ipBlock` for a subnet that both sites use.
+//! - A DMZ host counts as behind 1:1 NAT. The only node behind a router counts the same if that router ignores both
+//!   its datagrams and its IPv4 pings.
+//! - If a router forwards a port elsewhere that pods use, or a TCP port that they publish, `weft status` advises
+//!   listing its address in `external`.
+//! - A node that has joined at its seed's private address learns a public address of its own only through the
+//!   gateway's NAT loopback, or on a direct path to another site. No node can see the address otherwise, so it is
+//!   external until then, unless you set it as `address` under `[advertise]`.
+//! - All nodes with a public address count as one site. If a node of the same site has the address of a local
+//!   machine, pods reach neither until that address is listed in `external`. A machine beyond a router is noticed
+//!   only if it answers pings, and after about 10 s.
+//! - A second network counts only between two nodes with an alias. It needs private addresses, at least the
+//!   underlay's MTU, and UDP port 4789. A node uses at most four. `weft status` does not report the outage of a
+//!   network that no path uses.
+//! - A node can be joined only through its underlay's interface, which keeps its ports closed to other networks. A
+//!   private client must use its underlay address, because neighbors would mistake another for a public one.
+//! - If a node's default route is a VPN that ends in a Weft container, that container must run on one of its seeds,
+//!   because pods cannot reach other nodes' tunnel ports.
+//! - Two nodes without an alias must reach each other directly.
+//! - A node whose router is a server of the cluster takes its alias only after several failed probes. For those
+//!   seconds, pods at other sites reach it at its private address.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};

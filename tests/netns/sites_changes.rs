@@ -1,4 +1,14 @@
 //! Nodes behind NAT whose networks change.
+//!
+//! # Limits
+//!
+//! - A node's own new public address is external for the few seconds that its test takes.
+//! - A node that returns to its seed's LAN keeps its last public address until a node at another site sees the new
+//!   one. If it had taken that address, pods do not reach the machine there, which `weft status` reports.
+//! - After a move to a network with the same private range, pods reach the machines at the addresses of their
+//!   former neighbors only after 30 s, so that nothing leaves unencrypted meanwhile.
+//! - A node that boots without any network attaches no pods until it has an address, because only gossip confirms
+//!   its subnet.
 
 use std::fs;
 use std::net::IpAddr;

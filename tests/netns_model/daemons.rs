@@ -170,8 +170,8 @@ impl Testbed {
         Ok(())
     }
 
-    /// `docs/limits.md`: "A crash loses flows newer than the last snapshot, which is at most a few seconds
-    /// old." So this waits for a snapshot. A node without flows writes none.
+    /// `docs/limits.md`: "A crash loses the switch's flows and lookups of the last few
+    /// seconds." So this waits for a snapshot. A node without flows writes none.
     fn kill(&mut self, node: Node) -> Result<()> {
         let file = self.node_dir(node).join("run/flows");
         let settled = self.settled_at;

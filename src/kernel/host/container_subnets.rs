@@ -6,6 +6,36 @@
 //!
 //! NAT would leave the container's own firewall with pod addresses. Between conntrack and the end of its
 //! way, a packet between members therefore shows their addresses in the subnet.
+//!
+//! # Limits
+//!
+//! - A network carries link-local addresses only in a `subnet`. `weft status` reports an IPv4 address from
+//!   `--link-local-ip`. `arping` gets no answer from an address in a `subnet`.
+//! - After `ip route del default`, a program that binds the address of a container's further network still has a
+//!   route to everywhere.
+//! - A container's gateway must be on its host, and starts to work about a second after the route. Meanwhile, a
+//!   route that a program adds in a later network has no effect. An interface has up to 8. An IPv6 route needs
+//!   `onlink`, and so does a route in podman without a `subnet`.
+//! - A host does not reach a `subnet` that overlaps one of its routes, another network there, the Service range or
+//!   a node's address. After the last Docker member has stopped, the host refuses the subnet until the network is
+//!   removed or `weftd` restarts.
+//! - The host's programs and podman cannot bind to the `gateway` address, and its `INPUT` rules see the address of
+//!   `weft0` instead. The host cannot route through a member. Its `raw` rules see pod addresses, as do its routing
+//!   rules for a member with an egress address.
+//! - An added address works 2 s after a gratuitous ARP. A connection's first packets name such an address in their
+//!   DSCP, with the code points `xxxx11`. A DNAT rule cannot lead to it.
+//! - Sending a datagram to an address in a `subnet` that no container has fails with `EPERM`, because a rule in the
+//!   container drops it. Conntrack would otherwise keep the flow from the next holder.
+//! - Two podman containers of one host cannot have the same MAC address, even in different networks. With Docker,
+//!   the second one's traffic starts a second later.
+//! - Where a bridge refuses a fixed address that another container was given, Weft moves that container and reports
+//!   it. Keep the two kinds apart with `ip_range`. Two hosts may also choose one address for new containers, at the
+//!   same time or in a partition, but only if the number of nodes has changed or exceeds 32, or once a host has
+//!   used its equal share of the subnet.
+//! - In a container, `raw` rules and conntrack matches such as `--ctorigsrc` see the members' pod addresses.
+//! - A `subnet` must not contain the cluster DNS address. With `--userns-remap` on recent kernels, a container's
+//!   firewall sees pod addresses, and its added addresses lead to its own.
+//! - When `wg-quick` starts inside a container, Weft's networks return from its tunnel a moment later.
 
 mod added;
 mod own;

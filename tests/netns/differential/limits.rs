@@ -1,4 +1,13 @@
 //! The differences that `docs/limits.md` states.
+//!
+//! The generated exchanges do not meet these others:
+//!
+//! - A pod cannot be a next hop, because the switch accepts only a pod's own source addresses.
+//! - NodePorts are only on primary addresses, so that a public interface does not expose them.
+//! - The Service range has no external host, so that traffic for a deleted Service does not leave the cluster.
+//! - A socket that is bound to an interface misses `weft0`, which is the way to all pods and cluster IPs.
+//! - An endpoint cannot be a NodePort, because a connection is load balanced only once, on the node that applies
+//!   its client's policies.
 
 use std::io::ErrorKind;
 
@@ -45,7 +54,7 @@ const LIMITS: [Limit; 8] = [
         words: "An endpoint on a node's own network sees",
         covers: hides_the_client_from_a_host,
     },
-    Limit { words: "So does a TFTP server", covers: hides_the_client_from_tftp },
+    Limit { words: "A TFTP server also sees", covers: hides_the_client_from_tftp },
     Limit { words: "Every Service has the pods' MTU", covers: has_the_mtu_of_pods },
     Limit { words: "The switch counts as a router", covers: counts_other_hops },
     Limit {
@@ -66,6 +75,7 @@ fn keeps_the_client(pair: &Pair<'_>) -> bool {
     is_masqueraded && is_nearer && (is_in_cluster || pair.weft == Event::Client(client.node()))
 }
 
+/// Without SNAT, the endpoint's replies would miss the switch.
 fn hides_the_client_from_a_host(pair: &Pair<'_>) -> bool {
     let is_host = |seen| pair.exchange.target.server() == Some(seen) && Host::NODES.contains(&seen);
     pair.is_for_service()
@@ -73,6 +83,7 @@ fn hides_the_client_from_a_host(pair: &Pair<'_>) -> bool {
         && matches!(pair.weft, Event::Client(Some(seen)) if is_host(seen))
 }
 
+/// All packets for a cluster IP pass `weft0`.
 fn has_the_mtu_of_pods(pair: &Pair<'_>) -> bool {
     pair.is_for_service() && pair.weft == Event::TooBig(1450)
 }
@@ -89,6 +100,7 @@ fn counts_other_hops(pair: &Pair<'_>) -> bool {
         && !events.contains(&Event::Silence)
 }
 
+/// Weft rejects the datagram at another place than kube-proxy does.
 fn refuses_differently(pair: &Pair<'_>) -> bool {
     // A socket without a peer, as in TFTP, is told of no ICMP error.
     let is_unconnected = pair.exchange.action == Action::Tftp;

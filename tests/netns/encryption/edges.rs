@@ -1,4 +1,30 @@
 //! Required encryption where an address or a client is not plainly the cluster's.
+//!
+//! # Limits
+//!
+//! - An address on `lo` outside the host's subnets is the node's own, as on a routed host. `weft status` reports
+//!   such an address if several nodes have it.
+//! - With `require`, the single address of a `local` route, such as a forwarded IP of Google Cloud, is treated like
+//!   an address on `lo`. An address that several nodes have goes to the node with the lowest underlay address.
+//! - Pods cannot reach a node whose daemon has never run, nor the prefixes of its guests, until the node is removed
+//!   or its address is listed as external.
+//! - The unused part of a range on `lo` or in a `local` route is closed, except for other machines on the networks
+//!   of the pod's host. If a node has more than 64 such ranges in an address family, wider ranges that cover them
+//!   are closed.
+//! - An address that a node has given up stays closed until another node has it, or until all daemons have been up
+//!   for 15 s, or until its node has been at another site for that long. TCP connections that began encrypted are
+//!   still dropped for 16 minutes, or until a restart.
+//! - Pods and hosts cannot reach an unused address of a LoadBalancer pool that is not on one of the host's
+//!   networks.
+//! - With `require`, a port refuses plaintext connections from any node for 5 s after it opens. At a new address,
+//!   those 5 s begin once all live peers answer through the tunnel.
+//! - Ports that another program forwards, such as the `portmap` plugin, count as the host's own.
+//! - A host's packets for its own pods may take any Ethernet route without a gateway, because other CNI plugins add
+//!   such routes.
+//! - The table `inet weft.guard` needs Linux 5.12, and `netdev weft` needs Linux 5.16. `weft status` reports an
+//!   older kernel.
+//! - A cluster with both an egress address and a policy for `nodes` keeps the pods of other nodes from a node's new
+//!   address for 5 s.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,24 @@
 //! The kernel fast path with real pods. CI also repeats the traffic, Service and policy tests with it.
+//!
+//! # Limits
+//!
+//! - In a full connection table, idle UDP flows make room first. In a full table of verdicts, the pod with the most
+//!   loses its oldest. One verdict covers all external addresses that the rules treat alike.
+//! - Maglev tables may take 28 MB, and there is room for 65,536 LoadBalancer source ranges. Further Services and
+//!   clients start their connections in the switch.
+//! - With too many Service addresses and ports, the switch opens all Service connections and forwards the host's
+//!   traffic, which `weft status` reports.
+//! - The switch sends to peers with another `vxlan_port`, and to IPv6 peers whose route has a smaller MTU than the
+//!   path.
+//! - The packets of the `vxlan` device belong to no process, so a firewall rule that matches an owner or a cgroup
+//!   could drop them. The switch sends instead.
+//! - If a pod's egress addresses have several holders, the kernel reaches only the first.
+//! - Direct routing stays off where a stateful firewall drops TCP segments of unknown connections, because
+//!   connections move to VXLAN and back during a restart.
+//! - Running before another program's tc filter needs Linux 6.6. On older kernels, `weft status` reports such a
+//!   filter.
+//! - If a peer's direct packets arrive from another MAC address, as with some bonding modes, both nodes use VXLAN
+//!   for a minute. Each further suspension lasts eight times as long, up to a day.
 
 mod daemon_down;
 mod differential;

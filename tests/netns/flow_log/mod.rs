@@ -1,4 +1,22 @@
 //! The flow log, and the commands that read it.
+//!
+//! # Limits
+//!
+//! - A node keeps 2,000 edges and 5,000 connections that are unanswered or denied. One client has up to 1,000
+//!   answered edges and 100 others, and as many again for allowed UDP. Private external addresses count as one
+//!   client. Further edges are summed as `(other)`, and edges that were idle for a day make room.
+//! - About 8,000 connections can have traffic in each 100 ms. Further packets pass unrecorded, which queries and
+//!   `weft_flow_log_lost_packets_total` report.
+//! - An edge's counts may reach back beyond `--since`: by a minute for periods up to 5 minutes, by 10 minutes up to
+//!   an hour, by 4 hours up to a day, and otherwise by a day.
+//! - What the fast path forwards without a daemon is recorded when the daemon returns. For `weft policy suggest`,
+//!   two nodes collect the cluster's answered edges every minute.
+//! - An external client's connection has the first Service that leads to its endpoint, because the switch does not
+//!   see the port that it has used.
+//! - Drops are recorded only for policies, and for the connections that the switch refuses for a Service without
+//!   endpoints. `weft counters` has the others.
+//! - The service map also leaves out Services above 7 columns. It draws at most 90 arrows, denials first, and lists
+//!   up to 32 links of a node, the worst first.
 
 mod browser;
 mod records;

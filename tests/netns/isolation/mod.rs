@@ -1,4 +1,20 @@
 //! No Service, pod, local user or LAN host can break the network for the others.
+//!
+//! # Limits
+//!
+//! - A client is a source address. The switch counts clients by hash, so two of them occasionally count as one.
+//! - A flood with spoofed sources looks like many light clients, so all UDP and unanswered flows also count
+//!   together as one client. An established TCP or SCTP flow is evicted only if its client has more than 16 flows,
+//!   and more than twice as many as the new flow's client.
+//! - The switch keeps `flows_max` / 8 entries for session affinity, and tracks 512 fragmented packets for 60 s
+//!   each. 256 fragments wait for their first one for 3 s. A client gets bursts of half of `icmp_errors_per_s`. 10
+//!   policy denials are logged per second.
+//! - DNS queues 4 MiB of requests over UDP (1 MiB per client), and answers the lightest client first. It keeps 512
+//!   TCP connections (32 per client) with 16 MiB of unread responses (4 MiB per client). `weft dns status` counts
+//!   the losses as `overload`.
+//! - The metrics port takes 128 HTTP connections, and all health check ports together take 512.
+//! - The kernel does not share the queues of the tunnel and DNS sockets fairly, nor the map of the UDP clients of
+//!   the host's servers.
 
 mod addresses;
 mod fail_closed;

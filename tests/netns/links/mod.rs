@@ -1,4 +1,15 @@
 //! Linked clusters.
+//!
+//! # Limits
+//!
+//! - A cluster's exports, endpoints, pods and namespaces may take 4 MiB, which holds 2,000 exports with 6,000
+//!   endpoints and 4,000 pods. Those of all linked clusters may take 24 MiB.
+//! - Gateways use up to 1500 bytes, of which the link takes 82, or 102 over IPv6. The sender of a longer packet
+//!   gets an ICMP error.
+//! - A gateway that is given a second address of its own, such as a floating one, needs it in all its links.
+//! - Nodes can connect to the other cluster's pods and answer its pings, but accept no connections from it. They
+//!   get UDP replies only on ports from 32768, as Linux uses by default.
+//! - Offline, `weft ingress check` knows only the exports in its files.
 
 mod commands;
 mod failures;

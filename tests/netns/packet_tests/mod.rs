@@ -1,4 +1,20 @@
 //! Labs for packet-level tests, through the crate `weft-test` and the command line.
+//!
+//! # Limits
+//!
+//! - In an ordinary user's lab, changing the user or a file's owner succeeds but has no effect.
+//! - With Docker, the lab leaves the empty image `weft-lab-pause` behind, and `run_options` cannot have network
+//!   options such as `--add-host`.
+//! - Between tests, a segment remembers MAC addresses, and a closed socket may keep retransmitting unless the
+//!   kernel has `CONFIG_INET_DIAG_DESTROY`.
+//! - On the command line, delay and jitter are at most 10 s.
+//! - The node that delivers a packet applies the faults. A packet that got SNAT on another node, such as an
+//!   external client's for a NodePort, therefore counts as that other node's.
+//! - A restart of the delivering node's daemon loses the delayed and held packets. Unless the lab has ended the
+//!   daemon, the counters, `first` and the random sequences go back to the last change of any fault.
+//! - In a segment, the sender is known by its own MAC address, and by the last 256 others that taps have sent from.
+//! - In a cluster of machines, a node that is down or unreachable misses a change, and a boot ends its faults. Such
+//!   faults do not affect segments.
 
 mod commands;
 mod faults;

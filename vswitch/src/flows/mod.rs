@@ -35,8 +35,8 @@
 //! - Per-worker tables would require passing frames between workers.
 //! - Locked lookups move a cache line between CPUs for every frame.
 //! - Per-Service generations would save only two lookups per active flow after a change.
-//! - Tracking all flows would remove the limitation on shared source ports in `docs/limits.md`, at a cost for
-//!   every packet.
+//! - Tracking all flows would let a direct connection keep a source port that it shares with a Service's flow,
+//!   at a cost for every packet.
 
 mod affinity;
 mod cached;

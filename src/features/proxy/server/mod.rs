@@ -1,4 +1,22 @@
 //! The HTTP proxy: listeners, and worker threads that each own their connections and pools.
+//!
+//! # Limits
+//!
+//! - A TLS backend needs TLS 1.3, or TLS 1.2 with ECDHE, AES-GCM or ChaCha20, and no P-521 key.
+//! - Client certificates are rejected if they have an RSA-PSS key or a PSS salt that differs in length from its
+//!   hash, or if their authority has name constraints on e-mail addresses or URIs. A Secret whose authorities all
+//!   have RSA-PSS keys is invalid.
+//! - Over HTTP/2, a query must escape `"`, `<` and `>`.
+//! - Header names are RFC 9110 tokens, and `Transfer-Encoding` is only `chunked`, without `Content-Length`.
+//!   Anything else gets 400, or 502 if a backend has sent it.
+//! - WebSockets and large HTTP/1 bodies have no limit on the time that a backend takes to acknowledge data.
+//! - Request bodies are buffered in `$TMPDIR` or `/tmp`, and streamed once that space is used up. Gateway API
+//!   always streams them.
+//! - 103 Early Hints pass from HTTP/1 backends to HTTP/2 clients, with `Link` and `Content-Security-Policy`.
+//! - A silent passthrough connection is closed after an hour, or after `proxy-read-timeout` if that is longer. A
+//!   vanished backend of a TLS or TCP connection is noticed after 60 s while idle, or after 10 s of unacknowledged
+//!   data once its endpoint is removed.
+//! - Clients of a Gateway's TLS listener must start with a handshake of TLS 1.2 or 1.3, even for passthrough.
 
 mod accept;
 mod access_log;

@@ -2,6 +2,22 @@
 //!
 //! A runtime cannot always be queried while it starts a container. The container is then attached
 //! with a marker label, which blocks its traffic until its labels, and thus its policies, are known.
+//!
+//! # Limits
+//!
+//! - The name servers of a podman network apply from a container's next start, and `podman network update` cannot
+//!   drop those that the network was created with.
+//! - Above 1000 pods in the cluster, a restarted daemon knows the names of another host's containers only once it
+//!   hears that host, unless it had noticed its outage.
+//! - A name has at most 63 characters, and an alias from `links` works only on its own host, because Compose
+//!   resolves it there.
+//! - If a container is also on a bridge, that bridge may get the default route. In Docker, the names on the bridge
+//!   precede Weft's, which therefore wait until the Engine lists the container as running. In podman, Weft's names
+//!   come first, because the bridge's server would end the search for a name that it lacks.
+//! - podman reveals `--dns` and a container's bridges only after the start, so queries for external names wait
+//!   until then. With CNI, a container with `--dns` resolves Weft's names only from then on.
+//! - A container passes about 20 kB of labels to its pod.
+//! - An applied ConfigMap that exceeds the size limit is ignored with a warning.
 
 mod declared;
 mod docker;

@@ -1,4 +1,21 @@
 //! The choice and reservation of host ports for `docker run -p`.
+//!
+//! # Limits
+//!
+//! - A container that uses a published port is seen at its own address, not as the gateway or its host. The
+//!   exception is a UDP peer to whose published port the server has sent datagrams within 3 minutes.
+//! - A server must listen on IPv6 itself, because Docker's proxy would hide the client from policies and firewalls.
+//!   `weft status` reports a server that does not.
+//! - `weft status` reports an ipset of banned clients in `INPUT`, and a DNAT or `REDIRECT` rule in iptables that
+//!   leads to a published port. Beyond the number of rules that Weft reads, it drops what they do not decide.
+//!   Beyond 256 ranges of ports, the rules also apply to the gaps.
+//! - A client that an nftables input chain has passed is admitted for 10 minutes, or until the firewall changes. Up
+//!   to 65,535 clients are admitted per family.
+//! - The tunnel binds some UDP ports above 61000. podman and Docker's bridges cannot publish a range that contains
+//!   one.
+//! - A podman container, like a pod, can publish 20,000 ports. Docker's request for a container's ports must fit in
+//!   2 MB. Up to 512 published ports are reserved against programs that start later. Without an IPv6 pod range, as
+//!   many of Docker's TCP ports also work on `::1`, a second after the start and for 4096 connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,4 +1,10 @@
 //! The Gateway API controller in a cluster: the GatewayClass, a Service for each Gateway, and statuses.
+//!
+//! # Limits
+//!
+//! - On a shared address, a port that another Service has is unavailable.
+//! - One replica at a time writes Services and statuses. After it has stopped, they can lag by 15 s; route changes
+//!   are not delayed.
 
 mod leader;
 mod observed;

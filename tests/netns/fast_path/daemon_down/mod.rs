@@ -1,4 +1,41 @@
 //! New connections on a node whose daemon is down.
+//!
+//! # Limits
+//!
+//! - With required encryption, traffic with external hosts waits, because any of them may have become a node. That
+//!   lasts until the next daemon hears a peer, or for 5 s after its start.
+//! - The last known policies also apply to the clients of the node's NodePorts whose endpoint is on another node.
+//! - Another node's pod that uses a host port, a `Local` NodePort or the host's DNAT connects only if it has done
+//!   so before. Routed clients reach those pods of other nodes that any of them has reached before. After a crash
+//!   during a change, such connections wait for up to 3 s, and the change may not apply.
+//! - The node's pods reach no new Service, not even at another node's NodePort. Up to 32,768 clients keep their
+//!   session affinity, and a client with a local endpoint may count twice. Without Kubernetes, the node's pods get
+//!   new connections only if their Service has no other endpoints.
+//! - When the connection table is full, the client with the most entries loses one. The kernel forwards all
+//!   established TCP connections, up to `flows_max`.
+//! - ICMP errors are forwarded, but not sent. Packets from outside that exceed the pods' MTU therefore pass as they
+//!   are, except across an IPv6 underlay. After a crash, this and the selection by hash begin within 3 s.
+//! - If a node that answers DNS is silent for a second, the resolvers' retries go to the next node. Open DNS
+//!   connections over TCP are closed. Pods with domain policies open no connections that a name allows. A daemon
+//!   that hangs holds the DNS address, so its host resolves nothing until the watchdog or the liveness probe ends
+//!   it.
+//! - During a handover, DNS queries over UDP that no other node can take wait for the new daemon. With required
+//!   encryption, a query may time out.
+//! - Nothing watches the host's rules, so `bypass = "auto"` ends after 4 s, and direct routing within 9 s. A
+//!   program that enables forwarding has to wait for the daemon.
+//! - `rp_filter=1` on `weft0` stops traffic through the host. Accept rules are not added in advance, because they
+//!   would override later deny rules. Traffic through a recreated VPN device is dropped. Packets above a lowered
+//!   MTU on a VPN or IPv6 underlay are dropped too, because the programs can neither report nor fragment them.
+//! - In a DaemonSet, the routes of `kernel_table` stay, because IPv4 routes cannot expire and no process outlives
+//!   the container.
+//! - Peers with the fast path probe up to 500 such nodes, once a second. They give a node up when its subnet is no
+//!   longer reserved (`[lease] hold_s`), when another node takes its subnet or address, or when a gossip key is
+//!   removed. If it stops answering, they drop its routes within 60 s, and restore them once it answers again.
+//! - Without Kubernetes, a peer has the node's pods as it last saw them. Above 1000 pods in the cluster, the peer
+//!   saves them for its own restart only once it has noticed the outage. `weft status` reports a node whose pods it
+//!   lacks.
+//! - A peer that forwards in userspace learns of up to 32 such nodes from the peers with the fast path, so one of
+//!   those has to be running.
 
 mod dns;
 mod remembered;
