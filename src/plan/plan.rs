@@ -18,6 +18,7 @@ use crate::inputs::stored::Ledger;
 use crate::nodes::Nodes;
 use crate::outputs::host::HostState;
 use crate::outputs::kernel::KernelRoutes;
+use crate::outputs::other_endpoints::OtherEndpoints;
 use crate::outputs::switch::Switch;
 use crate::paths::Paths;
 use crate::paths::egress::Egress;
@@ -53,6 +54,7 @@ pub struct Plan {
     successors: Successors,
     orphans: Orphans,
     news: News,
+    endpoints: OtherEndpoints,
     switch: Switch,
 }
 
@@ -98,7 +100,8 @@ pub fn plan(inputs: &Inputs<'_>, previous: &Plan, now: Instant) -> Plan {
     let news = News::plan(&draft, &previous.news);
     let paths = Paths::plan(&draft, &nodes, &addresses, &tunnels, &links, &egress, &news);
 
-    let host = HostState::plan(&mut draft, &addresses, &paths, &egress, &news);
+    let endpoints = OtherEndpoints::plan(&draft, &paths, &previous.endpoints);
+    let host = HostState::plan(&mut draft, &addresses, &paths, &egress, &news, &endpoints);
     let named = &inputs.ports.named;
     let orphans = Orphans::plan(named, inputs.compiled, &successors, &previous.orphans, now);
     draft.report(Subject::Orphans, orphans.problem(now));
@@ -129,6 +132,7 @@ pub fn plan(inputs: &Inputs<'_>, previous: &Plan, now: Instant) -> Plan {
         successors,
         orphans,
         news,
+        endpoints,
         switch,
     }
 }

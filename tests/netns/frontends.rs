@@ -86,6 +86,44 @@ fn a_udp_flow_follows_the_endpoints_of_another_node() {
 }
 
 #[test]
+fn a_connection_to_another_host_outlives_the_last_such_endpoint_and_a_restart() {
+    let mut lab = cluster("host-former", "");
+    let [host, world] = ["n1", WORLD].map(|name| lab.namespace(name).unwrap());
+    let frontend = SocketAddr::new(NODE_PORT.ip(), 30_081);
+
+    let select = |lab: &TestLab, node: &str, address: &str| {
+        let service = format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: hosts}}, \
+             spec: {{type: NodePort, ports: [{{port: 80, nodePort: 30081}}]}}}}\n---\n\
+             {{apiVersion: v1, kind: Endpoints, metadata: {{name: hosts}}, \
+             subsets: [{{addresses: [{{ip: {address}}}], ports: [{{port: 8080}}]}}]}}"
+        );
+        fs::write(lab.manifests().join("hosts.yaml"), service).unwrap();
+        serve(lab, node, 8080);
+        eventually("the endpoint answers", || {
+            tcp(&world, frontend).is_ok_and(|answer| answer.server == node)
+        });
+    };
+
+    select(&lab, "n2", "192.168.77.2");
+    let mut connections = [&host, &world].map(|from| Connection::open(from, frontend).unwrap());
+    let mut assert_alive = || {
+        for connection in &mut connections {
+            assert_eq!(connection.again().unwrap().server, "n2");
+        }
+    };
+
+    select(&lab, "n1", "192.168.77.1");
+    assert_alive();
+
+    lab.kill("n1").unwrap();
+    lab.start("n1").unwrap();
+    add_endpoint(&mut lab, "n1");
+    assert_alive();
+    lab.finish();
+}
+
+#[test]
 fn a_node_reaches_its_own_udp_server_at_a_load_balancer_and_at_loopback() {
     let lab = cluster("host-own", "");
     let service = "{apiVersion: v1, kind: Service, metadata: {name: own}, \

@@ -176,11 +176,11 @@ fn is_unanswered_by(entry: &Entry<'_>, subnets: &BTreeSet<IpNetwork>) -> bool {
     !entry.is_answered && subnets.iter().any(|subnet| subnet.contains(entry.destination.0))
 }
 
-/// Passes each entry to `visit`, with its address family.
-fn list(mut visit: impl FnMut(u8, &Entry<'_>)) -> io::Result<()> {
+/// Passes each entry to `visit`, with its address family. The attributes in `filter` may select fewer.
+fn list(filter: &[u8], mut visit: impl FnMut(u8, &Entry<'_>)) -> io::Result<()> {
     // Family 0 lists both IPv4 and IPv6.
     let mut socket = Socket::open(Some(NETFILTER), &[])?;
-    socket.exchange(IPCTNL_MSG_CT_GET, NLM_F_DUMP, 0, &[], |family, attributes| {
+    socket.exchange(IPCTNL_MSG_CT_GET, NLM_F_DUMP, 0, filter, |family, attributes| {
         if let Some(entry) = Entry::read(attributes) {
             visit(family, &entry);
         }
@@ -189,7 +189,7 @@ fn list(mut visit: impl FnMut(u8, &Entry<'_>)) -> io::Result<()> {
 
 fn remove(is_stale: impl Fn(&Entry<'_>) -> bool) -> io::Result<()> {
     let mut keys = Vec::new();
-    list(|family, entry| keys.extend(is_stale(entry).then(|| (family, entry.key()))))?;
+    list(&[], |family, entry| keys.extend(is_stale(entry).then(|| (family, entry.key()))))?;
 
     let mut socket = Socket::open(Some(NETFILTER), &[])?;
     for (family, key) in keys {

@@ -12,7 +12,7 @@ use api::ProblemTopic;
 use cni::link::Netlink;
 use ipam::Attachment;
 use ipnetwork::IpNetwork;
-use kernel::host::conntrack::{Cleaner, Stale, StaleEgress};
+use kernel::host::conntrack::{self, Cleaner, Stale, StaleEgress};
 use kernel::host::desired::DesiredHost;
 use kernel::host::iptables::{self, AcceptRules};
 use kernel::host::reconciler::{Outcome, Part, Reconciler};
@@ -70,6 +70,7 @@ pub(super) struct HostNetwork {
     routed: RefCell<RoutedSubnets>,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
+    inherited_endpoints: BTreeSet<IpAddr>,
     kernel_drops: u64,
     /// GSO fallbacks of devices that have been closed.
     past_fallbacks: u64,
@@ -93,6 +94,7 @@ impl HostNetwork {
             planned: None,
             desired: DesiredHost::default(),
             validates_sources: reconciler.has_table(),
+            inherited_endpoints: inherited_endpoints(cx, &reconciler),
             reconciler,
             guard,
             conntrack: Cleaner::default(),
@@ -155,6 +157,7 @@ impl HostNetwork {
             has_table: self.reconciler.has_table(),
             has_rules: self.has_rules(),
             validates_sources: self.validates_sources,
+            inherited_endpoints: self.inherited_endpoints.clone(),
             firewall: self.firewall(),
             ..Observed::default()
         }
@@ -597,6 +600,22 @@ impl HostNetwork {
             .err()
             .map(|error| format!("host ports: missing from the nftables table: {error}"))
     }
+}
+
+/// Returns the endpoints outside the pod ranges to which the previous daemon's table has led open connections.
+fn inherited_endpoints(cx: &Context, reconciler: &Reconciler) -> BTreeSet<IpAddr> {
+    if cx.config.secondary || !reconciler.has_table() {
+        return BTreeSet::new();
+    }
+
+    let mut endpoints = conntrack::frontends::endpoints_in_use().unwrap_or_else(|error| {
+        tracing::warn!(
+            "cannot read conntrack, so connections to former endpoints may end: {error}"
+        );
+        BTreeSet::new()
+    });
+    endpoints.retain(|address| !cx.config.lease.ranges.iter().any(|pods| pods.contains(*address)));
+    endpoints
 }
 
 fn raise_unusable(cx: &mut Context, error: &dyn Display) {

@@ -34,6 +34,8 @@ pub struct Host {
     pub has_rules: Option<bool>,
     /// Whether it drops spoofed cluster addresses.
     pub validates_sources: bool,
+    /// The endpoints outside the pod ranges to which it had open connections when the daemon started.
+    pub inherited_endpoints: BTreeSet<IpAddr>,
     /// What other programs' iptables rules depend on.
     pub firewall: Firewall,
 }

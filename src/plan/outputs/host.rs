@@ -235,6 +235,7 @@ impl HostState {
         paths: &Paths,
         egress: &Egress,
         news: &News,
+        endpoints: &OtherEndpoints,
     ) -> Self {
         let config = draft.config;
         let host = draft.host;
@@ -249,8 +250,7 @@ impl HostState {
             return state;
         }
 
-        let endpoints = OtherEndpoints::plan(draft, paths);
-        let Some(interface) = Interface::plan(draft, paths, &endpoints) else {
+        let Some(interface) = Interface::plan(draft, paths, endpoints) else {
             return state;
         };
         state.has_foreign_endpoints = endpoints.has_foreign;
@@ -472,7 +472,7 @@ impl Detour {
         draft: &Draft<'_>,
         addresses: &Addresses,
         paths: &Paths,
-        endpoints: OtherEndpoints,
+        endpoints: &OtherEndpoints,
     ) -> Self {
         let withheld = addresses.withheld.iter().copied();
         let tunnelled = Vec::from_iter(withheld.filter(|prefix| prefix.prefix() > 0));
@@ -490,7 +490,7 @@ impl Detour {
         let with_ports = BTreeSet::from_iter(addresses.host_ports.iter().map(|range| range.0));
 
         Self {
-            endpoints: endpoints.has_other_machine().then_some(endpoints.of_nodes),
+            endpoints: endpoints.has_other_machine().then(|| endpoints.of_nodes.clone()),
             tunnelled,
             vpn_servers: with_ports
                 .into_iter()

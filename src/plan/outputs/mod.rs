@@ -8,7 +8,7 @@ pub mod kernel;
 mod kube_proxy;
 mod missed_rule;
 pub mod neighbor_guard;
-mod other_endpoints;
+pub(crate) mod other_endpoints;
 mod routed_sources;
 pub mod ruleset;
 pub mod stale_flows;

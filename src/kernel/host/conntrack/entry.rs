@@ -16,6 +16,7 @@ const CTA_PROTOINFO: u16 = 4;
 const CTA_TIMEOUT: u16 = 7;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
+const CTA_LABELS: u16 = 22;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
 /// The source address, for IPv4 and IPv6. The destination is the next attribute.
@@ -27,6 +28,7 @@ const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
 
 const IPS_SEEN_REPLY: u32 = 1 << 1;
+const IPS_DST_NAT: u32 = 1 << 5;
 
 /// The values of `enum tcp_conntrack`.
 const TCP_STATES: [&str; 10] = [
@@ -74,6 +76,16 @@ impl<'a> Entry<'a> {
         self.protocol == Some(Protocol::Udp)
     }
 
+    pub(super) fn has_label(&self, bit: u8) -> bool {
+        // The labels are an array of `unsigned long`.
+        let (words, _) = attribute(self.attributes, CTA_LABELS).unwrap_or_default().as_chunks();
+        let word = words.get(usize::from(bit) / (8 * size_of::<usize>()));
+
+        word.is_some_and(|word| {
+            usize::from_ne_bytes(*word) >> (u32::from(bit) % usize::BITS) & 1 != 0
+        })
+    }
+
     /// Returns the time until it expires if it stays idle.
     pub(super) fn timeout(&self) -> Duration {
         Duration::from_secs(number(self.attributes, CTA_TIMEOUT).unwrap_or(0).into())
@@ -98,6 +110,11 @@ impl<'a> Entry<'a> {
         }
         Ok(key)
     }
+}
+
+/// Returns the attribute that limits a listing to the entries with DNAT. Kernels before 5.15 ignore it.
+pub(super) fn with_dnat() -> io::Result<Vec<u8>> {
+    encode(CTA_STATUS, &IPS_DST_NAT.to_be_bytes())
 }
 
 fn number(attributes: &[u8], kind: u16) -> Option<u32> {

@@ -1,12 +1,15 @@
 //! The entries of the connections to NodePorts, host ports, external IPs and LoadBalancer IPs.
 
+use std::collections::BTreeSet;
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
+use plan::outputs::ruleset::frontends::LABEL;
 use vswitch::flows::{FlowProtocol, FlowView};
 use vswitch::service::ServiceTable;
 
-use super::{Entry, list};
+use super::{Entry, entry, list};
 
 /// Lists the connections that the kernel has translated for the `services`. It keeps no times or counts.
 ///
@@ -14,8 +17,22 @@ use super::{Entry, list};
 /// Fails if the table cannot be read.
 pub fn flows(services: &ServiceTable) -> io::Result<Vec<FlowView>> {
     let mut flows = Vec::new();
-    list(|_, entry| flows.extend(flow(entry, services)))?;
+    list(&entry::with_dnat()?, |_, entry| flows.extend(flow(entry, services)))?;
     Ok(flows)
+}
+
+/// Returns the addresses of the endpoints that have answered such a connection.
+///
+/// # Errors
+/// Fails if the table cannot be read.
+pub fn endpoints_in_use() -> io::Result<BTreeSet<IpAddr>> {
+    let mut endpoints = BTreeSet::new();
+    list(&entry::with_dnat()?, |_, entry| {
+        if entry.is_answered && entry.has_label(LABEL) {
+            endpoints.insert(entry.server.0);
+        }
+    })?;
+    Ok(endpoints)
 }
 
 fn flow(entry: &Entry<'_>, services: &ServiceTable) -> Option<FlowView> {
