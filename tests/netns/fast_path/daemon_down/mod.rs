@@ -567,11 +567,18 @@ fn the_hosts_own_dnat_and_a_local_node_port_keep_working() {
         ask_from(&lab, client, 9000);
     }
 
-    let others = status(&lab, "n1").flows;
+    let packets_of_switch = || {
+        let of_kernel = status(&lab, "n1").packets;
+        lab.admin("n1").unwrap().counters().unwrap().received - of_kernel
+    };
     let mut open = Vec::from(clients.map(|client| connect(&lab, client, forwarded)));
     eventually("the kernel has the connections", || {
-        open.iter_mut().for_each(|connection| drop(connection.again().unwrap()));
-        status(&lab, "n1").flows >= others + open.len()
+        const ROUNDS: u64 = 20;
+        let before = packets_of_switch();
+        for _ in 0..ROUNDS {
+            open.iter_mut().for_each(|connection| drop(connection.again().unwrap()));
+        }
+        packets_of_switch() < before + ROUNDS
     });
 
     kill(&mut lab, "n1", "n2");
