@@ -79,7 +79,7 @@ impl<'a> Entry<'a> {
     pub(super) fn has_label(&self, bit: u8) -> bool {
         // The labels are an array of `unsigned long`.
         let (words, _) = attribute(self.attributes, CTA_LABELS).unwrap_or_default().as_chunks();
-        let word = words.get(usize::from(bit) / (8 * size_of::<usize>()));
+        let word = words.get(usize::from(bit) / usize::BITS as usize);
 
         word.is_some_and(|word| {
             usize::from_ne_bytes(*word) >> (u32::from(bit) % usize::BITS) & 1 != 0
