@@ -36,6 +36,8 @@ spec:
               rm -f /host/net.d/10-weft.conflist
               weftd --uninstall --files --config /etc/weft/weft.toml
               rm -f /host/bin/weft-cni
+              # A pod that was stopped during its installation has left these.
+              rm -f /host/bin/.weft.new /host/net.d/.weft.new
           # The same privileges as the daemon.
           securityContext: {privileged: true}
           volumeMounts:
