@@ -91,13 +91,14 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::testing::epoch;
 
     #[test]
     fn only_the_oldest_former_endpoints_are_forgotten() {
         let addresses = (0..).map(|number| IpAddr::from(Ipv4Addr::from_bits(number)));
         let many = addresses.take(2 * FORMER_MAX);
         let latest = IpAddr::from([192, 0, 2, 1]);
-        let first = Instant::now();
+        let first = epoch();
         let [second, third] = [1, 2].map(|seconds| first + Duration::from_secs(seconds));
 
         let all = remember(many, &BTreeMap::new(), first);
