@@ -76,7 +76,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
 
-    /// Write the charts of docs/performance.md to this directory.
+    /// Write charts of the results to this directory.
     #[arg(long, value_name = "DIR")]
     pub(crate) charts: Option<PathBuf>,
 
