@@ -62,7 +62,7 @@ pub struct Interface {
     pub ranges: Vec<IpNetwork>,
     /// The subnets of container networks that the host reaches.
     pub container_subnets: Vec<IpNetwork>,
-    /// The endpoints of frontends that are in the prefixes of guests. The host has no other route to those.
+    /// The current and former endpoints of frontends in the prefixes of guests. The host has no other route to those.
     pub guest_endpoints: BTreeSet<IpAddr>,
     /// The prefixes by which the [`Detour`] leads to the switch.
     pub detours: Vec<IpNetwork>,
@@ -210,7 +210,7 @@ pub struct BridgeGuard {
 /// What the host would route to another node beside the tunnel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Detour {
-    /// The addresses of other nodes that are endpoints of frontends. `None` if no endpoint is on another machine.
+    /// The addresses of other nodes that are or were endpoints of frontends. `None` if no such endpoint is on another machine.
     pub endpoints: Option<BTreeSet<IpAddr>>,
     /// What pods must reach only through the tunnel, besides the cluster's ranges.
     pub tunnelled: Vec<IpNetwork>,
